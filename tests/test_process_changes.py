@@ -31,6 +31,10 @@ ORDERS = """
         importlib.import_module("tests.durable.outside").hold("step")
 
     class Order:
+        @paxos_ray.query(live=True)
+        def is_open(self):
+            return True
+
         @paxos_ray.workflow(pinned=True)
         async def place(self):
             await paxos_ray.context().receive("go")
@@ -64,11 +68,13 @@ def deploy(island, project, price):
 
 def test_the_last_island_undoes_the_changes_and_the_next_makes_them_again(project):
     before = functions()
+    handle = logging.Logger.handle
     for _ in range(2):
         with testing.island() as island:
             run = deploy(island, project, 1)["a"].place.start()
             reaches(run, "waiting")
-            deploy(island, project, 22)
+            assert deploy(island, project, 22)["a"].is_open()  # after a replay without logging
+            assert logging.Logger.handle is not handle
             run.signal("go")
             assert run.result(SOON_S) == 1
             changed = functions()

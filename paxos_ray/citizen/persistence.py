@@ -25,7 +25,6 @@ from paxos_ray.core.messages import Kept, Outcome
 from paxos_ray.machines import ClassNeeded, InvalidSnapshot, Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.stored.tables import Checkpoint
-from paxos_ray.retry import Deadline
 from paxos_ray.serving.history import copy_history, restore_history
 from paxos_ray.serving.pauses import Pacer
 from paxos_ray.storage.applied import AppliedRecord
@@ -55,8 +54,6 @@ _STEP_BYTES = 1 << 15  # about those of the rows in one step of a checkpoint
 _PAUSE_SHARE = 0.5  # of the time that writing rows takes
 _BATCH_WEIGHT = 2 << 20  # more than that of the entries in one pulse
 _BACKLOG_STEP = 1 << 20  # bytes: more than a pulse adds
-_ERASURE_TIMEOUT_S = 20.0  # a backup waits 30 s for an answer
-_POLL_INTERVAL_S = 0.01
 _FILE_LOCK_TIMEOUT_S = 5.0  # a process that lists the files may have locked this one
 
 
@@ -272,31 +269,29 @@ class Persistence:
         if is_due or (self._lacks_erasure(replica.erased_at) and self._may_write_erasure):
             self._start_checkpoint()
 
-    def write_erasures(self) -> None:
-        """Wait until the state file has lost the rows of the actors that were erased so far, or a
-        backup would copy them. The caller does not hold the lock."""
-        state = self._state
-        replica = state.applied_log.replica
-        erased_at = replica.erased_at if replica.is_in_file else None
-        deadline = Deadline(_ERASURE_TIMEOUT_S)
-        has_started = False
-        while self._lacks_erasure(erased_at) and not deadline.expired:
-            with state.lock:
-                if not self._is_checkpointing:
-                    if has_started:
-                        break
-                    has_started = True
-                    self._start_checkpoint()
-            time.sleep(_POLL_INTERVAL_S)
-        if self._lacks_erasure(erased_at):
-            log.warning("a backup gets rows of erased actors, since their checkpoint is not done")
+    def write_erasure(self, position: Position) -> Position | None:
+        """Have the erasure at this position written to the state file, or the latest for `NOTHING`.
+        Returns its position, unless no copy would get its rows. The caller holds the lock."""
+        replica = self._state.applied_log.replica
+        erased_at = replica.erased_at if position == NOTHING else position
+        has_file = replica.is_in_file or self._changed_rows.moving_bytes
+        if not (has_file and self._lacks_erasure(erased_at)):
+            return None
+        if self.has_room and not self._is_checkpointing:
+            self._start_checkpoint()
+        return erased_at
+
+    @property
+    def has_room(self) -> bool:
+        """False for a while after a checkpoint has lacked the disk space."""
+        return not self._changed_rows.is_postponed
 
     def _lacks_erasure(self, erased_at: Position | None) -> bool:
         return erased_at is not None and (self.disk.checkpoint or NOTHING) < erased_at
 
     @property
     def _may_write_erasure(self) -> bool:
-        return self.disk.is_ready and not self._changed_rows.is_postponed
+        return self.disk.is_ready and self.has_room
 
     def _start_checkpoint(self) -> None:
         self._is_checkpointing = True

@@ -11,6 +11,7 @@ from typing import Any
 from ray.exceptions import RayError, RayTaskError
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
+from paxos_ray.citizen.snapshots.erasures import await_erasures
 from paxos_ray.citizen.snapshots.rows import RowFetcher, await_pieces
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
@@ -53,6 +54,9 @@ class RayDonor:
 
     def parts(self) -> Iterator[CopyPart]:
         """See `Donor.parts`."""
+        if self._level >= Feature.ERASURE:
+            freeze = partial(self._member.citizen.freeze.remote, True, True, True)
+            await_erasures(lambda question: freeze(question).get(ANSWER_TIMEOUT_S))
         return self._fetcher.parts() if self._level >= Feature.STATE_FILE else iter(())
 
     def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
+from paxos_ray.citizen.snapshots.erasures import await_erasures
 from paxos_ray.citizen.snapshots.rows import Frozen
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
@@ -40,6 +41,7 @@ class LocalDonor:
         """See `Donor.parts`."""
         position = CopyPosition()
         freeze = partial(self._call, "freeze", True, True, True)
+        await_erasures(freeze)
         while len(answer := freeze(tuple(position))) != len(Frozen._fields):
             part = part_of(answer)
             position = part.after

@@ -25,7 +25,7 @@ that needs the new level is refused at its caller, with `UpgradeNeeded`.
 | 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
 | 17 | 0.13.0 | steps retry failed children; failures are counted, and can have handlers; failed runs and idle actors can expire; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; all timers can be read; calls with tables are compared by their content; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; runs have tenants, priorities and tags, and can be searched; limits are fair to tenants, and can be stopped; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output; a method's signal for an unknown run is a dead message; hosts learn which calls may be repeated, and which actors wait for a limit; digests do not read every kept run; the keys of a retired object are removed over several entries; only the quota bounds the keys of a stored island; large tables lie in a state file |
 | 18 | 0.14.0 | retries, deletions and cancellations respect a run's family and version; the key of a signal lasts as long as its run; a query can refuse to create its actor; times of retention are kept like limits; rates follow the wall clock; runs can be searched by their end and their id; deployments from source; commits are checked against the states that their hosts have read; a short run lies in one record, and takes fewer reads; a call that waits keeps no later replies in the store |
-| 19 | 0.15.0 | a durable actor can be erased |
+| 19 | 0.15.0 | a durable actor can be erased; queries can be live |
 """  # noqa: E501 - a table
 
 from __future__ import annotations
@@ -256,6 +256,10 @@ class Feature:
 
     ERASURE: Final = 19
     """The store erases an actor with its runs, its messages and the results of its keys."""
+
+    LIVE_QUERIES: Final = 19
+    """A class can have live queries. Hosts of earlier releases would answer them as ordinary
+    ones."""
 
 
 # Earlier releases have these names here.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import traceback
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,6 +15,7 @@ from paxos_ray.citizen import changed_rows, persistence, state_file
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
+from paxos_ray.citizen.snapshots.erasures import await_erasures
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.island.restart import start_error
 from paxos_ray.machines import encode_batch, encode_open
@@ -360,3 +361,32 @@ def test_a_checkpoint_that_is_outdated_halfway_does_not_end_the_citizen(tmp_path
     with pytest.raises(Outdated):
         own.write(tables, tables.freeze(), b"label", on_step=stop)
     own.file.close()
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_a_backup_waits_for_an_erasure_and_its_donor_does_not(founder, caplog, has_room):
+    def erase():
+        founder.add_keys(1)
+        founder.replica._objects.messages.erased_at = founder.replica.applied
+        return founder.replica.applied
+
+    assert founder.save()
+    first = erase()
+    disk = founder.persistence.disk
+    if not has_room:
+        founder.persistence._changed_rows._paused_until = float("inf")
+    answers = []
+
+    def ask(question):
+        if len(answers) == 3:
+            slow_disk.close()
+        answers.append(founder.endpoints.freeze(True, True, True, question))
+        erase()  # the backup does not wait for later ones
+        return answers[-1]
+
+    with ExitStack() as slow_disk:
+        slow_disk.enter_context(disk.checkpoint_lock)
+        await_erasures(ask)
+    assert set(answers) - {()} == {(first.government, first.entry, has_room)}
+    assert (disk.checkpoint >= first) == has_room
+    assert ("rows of erased actors" in caplog.text) != has_room

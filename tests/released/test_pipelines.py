@@ -17,6 +17,7 @@ from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
+PARCELS = HERE / "parcels.py"
 SAVED = {"epoch": 7}
 RESULTS = {
     "detached": SAVED,
@@ -77,6 +78,11 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
         old_hosts = new.ask(hosts)
         old_process = new.ask(process)
 
+        for client in (old, new):
+            client.ask(f"globals().update(runpy.run_path({str(PARCELS)!r}))")
+        with pytest.raises(Failed, match="UpgradeNeeded"):
+            new.ask("str(deploy_parcels(island))")
+
         packages.install_beside()
         new.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
         assert not set(new.ask(hosts)) & set(old_hosts)
@@ -104,3 +110,9 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
         assert new.ask("group.erase('ann')")
         with pytest.raises(Failed, match="ActorErased"):
             old.ask(keyed)
+
+        new.ask("str(deploy_parcels(island))")
+        assert old.ask("follow_parcel(paxos_ray.attach('shop'))") == ["sent", "paid"]
+        assert new.ask("island.actors('parcels').erase('parcel')")
+        assert old.ask("paxos_ray.attach('shop').actors('parcels')['parcel'].now()") == "new"
+        new.ask(f"str(island.backup({str(tmp_path / 'backup')!r}, progress=False))")

@@ -8,6 +8,7 @@ from typing import Any
 
 from paxos_ray.citizen.maintenance import new_replica
 from paxos_ray.citizen.persistence import Persistence
+from paxos_ray.citizen.snapshots.erasures import UnwrittenErasure, awaited_erasure_in
 from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
 from paxos_ray.citizen.snapshots.pages import page_request_in
 from paxos_ray.citizen.snapshots.rows import Frozen, RowsAddress, RowSource
@@ -115,8 +116,11 @@ class SnapshotTransfer:
     ) -> tuple[Any, ...]:
         """The fields of the `CopyPart` that a copy at this position lacks. If there is none, begins
         the snapshot that completes the copy, and returns the fields of `Frozen`. A request for
-        pages gets the fields of a `PagePart`, or none as a refusal."""
+        pages gets the fields of a `PagePart`, or none as a refusal. For questions about erasures,
+        see `erasures`."""
         state = self._state
+        if (awaited := awaited_erasure_in(position)) is not None:
+            return self._write_erasure(awaited)
         if (request := page_request_in(position)) is not None:
             if state.state_file is None or not state.applied_log.replica.is_in_file:
                 return ()
@@ -126,9 +130,6 @@ class SnapshotTransfer:
             rows = copy_references(replica) if with_references else None
             return replica.snapshot(), replica.applied, rows
 
-        is_new_backup = with_references and not position.source
-        if is_new_backup and self._persistence is not None:
-            self._persistence.write_erasures()
         source = RowSource(state.lock, self._donor_replica, state.state_file, state.identity.id)
         if isinstance(found := source.next(position, freeze), CopyPart):
             return found.plain()
@@ -136,6 +137,17 @@ class SnapshotTransfer:
         address = self._address() if streamed else None
         number = self.sender.freeze(copy, applied, True, address, is_shared=False)
         return tuple(Frozen(number, (applied.government, applied.entry), [*references_in(rows)]))
+
+    def _write_erasure(self, awaited: Position) -> tuple[Any, ...]:
+        """The fields of an `UnwrittenErasure`; none if there is nothing to wait for."""
+        if self._persistence is None:
+            return ()
+        with self._state.lock:
+            position = self._persistence.write_erasure(awaited)
+            has_room = self._persistence.has_room
+        if position is None:
+            return ()
+        return tuple(UnwrittenErasure(position.government, position.entry, has_room))
 
     def _donor_replica(self) -> Replica:
         replica = self._state.applied_log.replica

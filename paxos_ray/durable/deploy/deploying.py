@@ -46,7 +46,7 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
-from paxos_ray.machines.classes.decorators import is_pinned
+from paxos_ray.machines.classes.decorators import is_live, is_pinned
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, IslandHeld, UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import (
@@ -370,6 +370,8 @@ def _require_features(client: Client, cls: type, code: Code, settings: Mapping[s
         feature_level.require(client, Feature.RETENTION)
     if "on_failure" in code:
         feature_level.require(client, Feature.FAILURE_HANDLERS)
+    if any(map(is_live, deployment.functions_of(cls).values())):
+        feature_level.require(client, Feature.LIVE_QUERIES)
 
 
 def _variables_of_hosts(client: Client, ray_options: Mapping[str, Any]) -> set[str]:
