@@ -20,6 +20,7 @@ _NEEDED_FOR: dict[int, str] = {
     Feature.COLLECTIONS: "this method",
     Feature.LARGE_VALUES: "a large map",
     Feature.DURABLE_ACTORS: "a durable actor or a message",
+    Feature.ERASURE: "erasing an actor, or a live query,",
 }
 """The feature that needs each level, as errors name it."""
 

@@ -258,6 +258,44 @@ def test_polling_does_not_make_an_erasure_interrupt_the_slot(
     assert (began, stored_places(paxos_island)) == (["other"], {"other"})
 
 
+class Subscriber(Worker):
+    def subscribe(self) -> None:
+        context().cron("0 0 * * *", "fail")
+
+    @workflow(pinned=True)
+    async def fail(self) -> None:
+        raise paxos_ray.DoNotRetry(marker("error"))
+
+    @workflow(pinned=True)
+    async def pinned(self, name: str) -> Any:
+        return await step.options(limit="one")(block, name)
+
+
+@pytest.mark.usefixtures("workers")
+@pytest.mark.parametrize("has_host", [True, False])
+def test_code_places_permits_and_schedules_are_freed(
+    paxos_island: Any, monkeypatch: Any, has_host: bool
+) -> None:
+    options = {"hosts": 1, "max_runs": 1, "limits": {"one": Limit(at_once=1)}}
+    group = paxos_island.actors("subscribers", Subscriber, **options)
+    ann = group["ann"]
+    ann.subscribe()
+    assert ann.fail.start().wait().state == "failed"
+    ann.pinned.start("ann")
+    ann.pinned.start("queued")
+    until(lambda: began)
+    blocked = group["bob"].pinned.start("bob")
+    if not has_host:  # as if the slot had got its host only afterwards
+        monkeypatch.setattr(actors.Actors, "_ask_host", lambda *_: False)
+    group.erase("ann")
+    release.set()
+    assert blocked.result() == marker("bob")
+    status = group.status()
+    assert (began, status.timers, status.versions) == (["ann", "bob"], 0, {})
+    until(lambda: not group.status().limits["one"].running)
+    assert stored_places(paxos_island) == {"bob"}
+
+
 def test_a_parent_fails_and_cannot_bring_its_child_back(
     paxos_island: Any, customers: Any, workers: Any
 ) -> None:

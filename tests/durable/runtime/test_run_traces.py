@@ -164,6 +164,10 @@ class Order:
         await context().receive("go")
         return await step.options(detached=True)(abs, -7)
 
+    @paxos_ray.query(live=True)
+    def is_open(self) -> bool:
+        return True
+
     def later(self) -> None:
         context().after(1_000, self.rounds, 1)
 
@@ -550,3 +554,14 @@ def test_a_shutdown_exports_the_spans(island: Any, orders: Any, exported: Any) -
     island.shutdown()
     assert named(batched, "run orders.simple")
     provider.shutdown()
+
+
+def test_the_replay_for_a_live_query_makes_no_span(island: Any, orders: Any, exported: Any) -> None:
+    run = orders[1].phases.start()
+    until(lambda: "go" in (run.status().waits_for or ""))
+    island.kill_hosts()
+    assert orders[1].is_open()
+    run.cancel(force=True)
+    ended(exported, "run orders.phases")
+    names = [each.name for each in exported.get_finished_spans()]
+    assert (names.count("first phase"), names.count("step work")) == (1, 1)
