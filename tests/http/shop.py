@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import time
 from typing import Annotated, Any
 from uuid import UUID, uuid4
 
@@ -63,6 +65,11 @@ class Order:
 
     def call(self, json: int, timeout_s: int, _model: int = 3) -> list[int]:
         return [json, timeout_s, _model]
+
+    def linger(self, gate: str) -> None:
+        open(f"{gate}.reached", "w").close()
+        while not os.path.exists(gate):
+            time.sleep(0.01)
 
     def row(self) -> Line:
         return {"article": "rope", "cost": SECRET}

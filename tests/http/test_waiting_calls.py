@@ -1,7 +1,8 @@
-"""Calls that wait for approvals take only their share of a server, here with a small limit."""
+"""Calls that wait for long take only their share of a server, here with a small limit."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -29,10 +30,10 @@ class Server:
         body = {**SMALL, "signal": "go"}
         self.post(tenant, f"/{key}/place", body, **{"Idempotency-Key": "r"}).raise_for_status()
 
-    def abandon(self, tenant: str, key: object, body: Any = LARGE) -> int:
-        """The status of a call behind a run. Afterwards the client has capacity again."""
-        status: int = self.post(tenant, f"/{key}/add", body, Abandon="yes").status_code
-        until(lambda: self.flow_control.weight < LIMIT)
+    def abandon(self, tenant: str, key: object, body: Any = LARGE, method: str = "add") -> int:
+        """The status of a call that waits, and leaves the client its capacity."""
+        status: int = self.post(tenant, f"/{key}/{method}", body, Abandon="yes").status_code
+        assert self.flow_control.weight < LIMIT
         return status
 
     def flood(self, tenant: str, most: int) -> int:
@@ -52,7 +53,7 @@ def server(serve: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch) -> An
     from fastapi import Depends, Request
 
     from paxos_ray import Response, TimedOut
-    from paxos_ray.durable.calling import pending_calls, shares
+    from paxos_ray.durable.calling import shares
     from paxos_ray.durable.handles import ActorMethod
     from paxos_ray.retry import Deadline
 
@@ -70,7 +71,6 @@ def server(serve: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch) -> An
 
     monkeypatch.setattr(ActorMethod, "_send_async", send)
     monkeypatch.setattr(shares, "Deadline", lambda _: Deadline(0))
-    monkeypatch.setattr(pending_calls, "NOTE_INTERVAL_S", 0.01)
     monkeypatch.setattr("paxos_ray.http.endpoints.CAPACITY_WAIT_S", 60)
     paxos_island._client.flow_control.set_limit(LIMIT)
 
@@ -123,3 +123,22 @@ def test_calls_that_lose_the_race_with_a_start_are_bounded_too(
     assert site.flood("acme", 25) == 9
     assert site.flood("bolt", 1) == 1
     assert site.post("acme", "/acme0/runs/r/signals/go").status_code == 204
+
+
+@pytest.mark.parametrize(("method", "body"), [("add", LARGE), ("find", {"article": "x" * 90_000})])
+def test_calls_behind_a_slow_method_starve_no_other_tenant(
+    server: Any, orders: Any, tmp_path: Path, method: str, body: Any
+) -> None:
+    site = server()
+    site.block("bolt", "b")
+    slow = orders["acme/a"].linger.remote(str(tmp_path / "gate"))
+    try:
+        until((tmp_path / "gate.reached").exists)
+        assert [site.abandon("acme", "a", body, method) for _ in range(10)] == [504] * 9 + [429]
+        assert site.post("bolt", "/free/add", LARGE).status_code == 200
+        assert site.post("bolt", "/free/count").json() == 1
+        assert site.post("bolt", "/b/runs/r/signals/go").status_code == 204
+    finally:
+        (tmp_path / "gate").touch()
+    slow.result()
+    until(lambda: site.caller.shares.bytes == 0)
