@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import threading
+from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
 
@@ -14,10 +15,12 @@ log = logging.getLogger("paxos_ray")
 
 
 class Finder:
-    """Searches for a named group in a thread. Requests share a search, from any event loop."""
+    """Searches for a named group in a thread. Requests share a search, from any event loop.
+    `kinds` has the kind of each served method, as its routes assume it."""
 
-    def __init__(self, named: NamedGroup, timeout_s: float) -> None:
+    def __init__(self, named: NamedGroup, kinds: Mapping[str, str], timeout_s: float) -> None:
         self._named = named
+        self._kinds = kinds
         self._timeout_s = timeout_s
         self._subject = f"the actors {named.name!r} of island {named.island!r}"
         self._lock = threading.Lock()
@@ -49,6 +52,7 @@ class Finder:
     def _run(self, search: Future[Actors[Any]]) -> None:
         try:
             group = self._named.find()
+            self._warn_of_differences(group.methods())
         except Exception as error:  # noqa: BLE001 - the requests raise it
             if str(error) != self._last_error:
                 log.warning("requests get 503 until %s are found: %s", self._subject, error)
@@ -59,3 +63,19 @@ class Finder:
                 log.warning("%s are served again", self._subject)
             self._last_error = None
             search.set_result(group)
+
+    def _warn_of_differences(self, deployed: Mapping[str, str]) -> None:
+        """It is no error, since a server and a deployment cannot change at the same moment."""
+        differences = [
+            f"{name} is deployed as a {deployed[name]}, not a {kind}"
+            if name in deployed
+            else f"{name} is not deployed"
+            for name, kind in self._kinds.items()
+            if deployed.get(name) != kind
+        ]
+        if differences:
+            log.warning(
+                "the router's class differs from that of %s: %s. Deploy it, or update the server",
+                self._subject,
+                "; ".join(differences),
+            )

@@ -79,7 +79,6 @@ def router(
         raise InvalidArgument("each status in errors must be from 400 to 599")
     if not callable(tenant or str):
         raise InvalidArgument("tenant must be a function, without Depends around it")
-    find_group = _finder_of(group, island, secret, timeout_s)
     if isinstance(group, str):
         group_name = group
         kinds = kinds_of_methods(cls)
@@ -98,6 +97,8 @@ def router(
     workflows = {name: each for name, each in signatures.items() if kinds[name] == "workflow"}
     if signals and not workflows:
         raise InvalidArgument("signals need a workflow among the methods")
+    served = {name: kinds[name] for name in signatures}
+    find_group = _finder_of(group, island, secret, served, timeout_s)
 
     api = APIRouter(
         tags=[group_name],
@@ -119,11 +120,15 @@ def router(
 
 
 def _finder_of(
-    group: Actors[Any] | str, island: str | None, secret: str | bytes | None, timeout_s: float
+    group: Actors[Any] | str,
+    island: str | None,
+    secret: str | bytes | None,
+    kinds: Mapping[str, str],
+    timeout_s: float,
 ) -> FindGroup:
     if island is not None:
         name = group if isinstance(group, str) else group.name
-        return Finder(NamedGroup(island, name, secret), timeout_s).group
+        return Finder(NamedGroup(island, name, secret), kinds, timeout_s).group
     if isinstance(group, str):
         raise InvalidArgument(f"the group {group!r} needs the name of its island, as island=")
     if secret is not None:

@@ -73,6 +73,25 @@ def test_a_group_that_was_retired_and_deployed_again(listen: Any) -> None:
             problem(web.post("/a/add", json=ROPE), 503)
 
 
+def test_a_class_that_differs_from_the_deployed_one(
+    paxos_island: Any, listen: Any, caplog: Any
+) -> None:
+    class Earlier:
+        @paxos_ray.workflow
+        async def add(self, line: Any) -> None: ...
+
+        @paxos_ray.query
+        def count(self) -> int:
+            return 0
+
+    paxos_island.actors("orders", Earlier, hosts=1)
+    web = listen(application(methods=["add", "count", "place"]))
+    for _ in range(2):
+        problem(web.post("/a/place", json=ROPE), 404)
+    (warning,) = (each for each in caplog.messages if "differs" in each)
+    assert "add is deployed as a workflow, not a method; place is not deployed." in warning
+
+
 def test_a_slow_search_blocks_nothing_and_is_shared(
     listen: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
