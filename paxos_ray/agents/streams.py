@@ -4,7 +4,6 @@ stream in the middle of a sentence, which by default the library takes for the a
 from __future__ import annotations
 
 import logging
-import re
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -33,22 +32,17 @@ log = logging.getLogger("paxos_ray")
 
 FLAG: Final = "openai_chat_streaming_requires_finish_reason"
 
-_SENDING_REASONS: Final = frozenset(
-    (
-        "anthropic",
-        "azure",
-        "cerebras",
-        "deepseek",
-        "google",
-        "google-cloud",
-        "mistral",
-        "openrouter",
-    )
-)
-"""Besides OpenAI, the providers that end each complete stream with a finish reason."""
+DOMAINS: Final = ("api.openai.com", "openai.azure.com", "api.deepseek.com")
+"""These providers end each complete stream with a finish reason. Only the address can tell, since
+gateways and local servers use the same classes and names of models, and some send none."""
 
-_OF_OPENAI: Final = re.compile(r"(ft:|openai/)?(gpt-(?!oss)|chatgpt-|o\d)")
-"""Other servers use OpenAI's provider, too. Such a name shows that one is a gateway to OpenAI."""
+_NATIVE_DOMAINS: Final = {
+    "anthropic": "api.anthropic.com",
+    "google": "googleapis.com",
+    "google-cloud": "googleapis.com",
+    "mistral": "api.mistral.ai",
+}
+"""Likewise, but only in their own APIs, and not in their imitations of OpenAI's."""
 
 _is_streaming: ContextVar[bool] = ContextVar("paxos_ray agent streams", default=False)
 
@@ -79,16 +73,16 @@ def _checking(model: Model) -> Model:
         return _UnstreamedModel(model)
     if model.provider is None:  # a model for tests, or the user's own
         return model
-    if FLAG not in model.profile and _sends_reasons(model):
+    if FLAG not in model.profile and sends_reasons(model):
         model = _view_of(model, "profile", {**model.profile, FLAG: True})
     return _CheckedModel(model) if model.profile.get(FLAG, True) else model
 
 
-def _sends_reasons(model: Model) -> bool:
-    if model.system != "openai":
-        return model.system in _SENDING_REASONS
-    host = urlsplit(model.base_url or "").hostname or ""
-    return host.endswith("api.openai.com") or _OF_OPENAI.match(model.model_name) is not None
+def sends_reasons(model: Model) -> bool:
+    """Whether the server of a model is known to send finish reasons."""
+    host = f".{urlsplit(model.base_url or '').hostname}"
+    domains = filter(None, (*DOMAINS, _NATIVE_DOMAINS.get(model.system)))
+    return any(host.endswith(f".{domain}") for domain in domains)
 
 
 def _view_of(model: Model, name: str, value: object) -> Model:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from http.server import BaseHTTPRequestHandler
+from types import SimpleNamespace
 
 import pytest
 from pydantic_ai.exceptions import ModelConnectionError
 
+from paxos_ray.agents import streams
 from tests.agents.application import attempts, release, shown_text
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
@@ -75,10 +77,12 @@ class Gateway(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def ask(island, project, provider):
+def ask(island, project, provider, monkeypatch):
     provider.RequestHandlerClass = Gateway
 
-    def ask(model, cuts=1):
+    def ask(model, cuts=1, is_known=True):
+        if is_known:
+            monkeypatch.setattr(streams, "DOMAINS", ("127.0.0.1",))
         provider.faults = ["cut"] * cuts
         capability = "PaxosDurability(model_step={'pause_s': 0})"
         code = f"agent = Agent({model}, capabilities=[{capability}])"
@@ -97,7 +101,6 @@ def ask(island, project, provider):
         "responses()",
         "WrapperModel(chat())",
         "FallbackModel(WrapperModel(chat()), chat('llama3'))",
-        "chat('llama3', OllamaProvider, flag=True)",
     ],
 )
 def test_a_cut_answer_is_asked_for_again(ask, model, caplog):
@@ -105,6 +108,28 @@ def test_a_cut_answer_is_asked_for_again(ask, model, caplog):
     assert run.result(SOON_S) == shown_text(run) == WHOLE
     assert attempts(run) == [("agent.model", 2)]
     assert "finish reason" not in caplog.text
+
+
+def test_the_flag_has_the_cut_answer_of_any_server_asked_for_again(ask):
+    assert ask("chat('llama3', OllamaProvider, flag=True)", is_known=False).result(SOON_S) == WHOLE
+
+
+@pytest.mark.parametrize(
+    ("system", "url", "is_known"),
+    [
+        ("openai", "https://eu.api.openai.com/v1/", True),
+        ("openai", "https://notapi.openai.com/v1/", False),
+        ("azure", "https://shop.openai.azure.com/openai/", True),
+        ("anthropic", "https://api.anthropic.com", True),
+        ("anthropic", "http://localhost:11434", False),
+        ("google", "https://generativelanguage.googleapis.com/", True),
+        ("openai", "https://generativelanguage.googleapis.com/v1beta/openai/", False),
+        ("openrouter", "https://openrouter.ai/api/v1", False),
+        ("bedrock", None, False),
+    ],
+)
+def test_a_provider_is_known_by_its_address(system, url, is_known):
+    assert streams.sends_reasons(SimpleNamespace(system=system, base_url=url)) == is_known
 
 
 def test_half_an_answer_is_never_the_result(ask):
@@ -126,8 +151,8 @@ def test_the_users_model_is_not_changed_and_keeps_its_state(ask):
 @pytest.mark.parametrize(
     ("model", "cuts", "warnings"),
     [
-        ("chat('llama3')", 1, 1),
-        ("chat('llama3')", 0, 0),
+        ("chat('gpt-4o')", 1, 1),
+        ("chat('gpt-4o')", 0, 0),
         ("chat('gpt-4o', OllamaProvider)", 1, 1),
         ("responses('llama3')", 1, 1),
         ("responses('llama3')", 0, 0),
@@ -135,6 +160,6 @@ def test_the_users_model_is_not_changed_and_keeps_its_state(ask):
     ],
 )
 def test_the_answer_of_another_provider_counts_with_a_warning(ask, model, cuts, warnings, caplog):
-    run = ask(model, cuts)
+    run = ask(model, cuts, is_known=False)
     assert run.result(SOON_S) == ("You get 5% " if cuts else WHOLE)
     assert caplog.text.count(f"in the run {run.id!r} has no finish reason") == warnings
