@@ -18,9 +18,10 @@ from dataclasses import fields, is_dataclass
 from functools import reduce
 from importlib import import_module
 from io import BytesIO
+from operator import getitem
 from typing import Any, Final, NotRequired, TypeAlias, TypedDict
 
-from pydantic import BaseModel, ConfigDict, TypeAdapter
+from pydantic import BaseModel, ConfigDict, Secret, SecretBytes, SecretStr, TypeAdapter
 from pydantic_ai import BinaryContent
 from pydantic_ai import durable_exec as engine
 from pydantic_ai.messages import is_multi_modal_content
@@ -208,14 +209,40 @@ def _pickled(path: Path, value: Any, loaded: Any) -> Original:
 
     class Pickler(pickle.Pickler):
         def persistent_id(self, part: Any) -> int | None:
-            if isinstance(part, type):
+            if isinstance(part, type) and _generic_parts(part) is None:
                 return numbers.setdefault(part, len(numbers))
             return files.get(part) if type(part) is bytes else None
+
+        def reducer_override(self, part: Any) -> Any:
+            if isinstance(part, type):
+                return getitem, _generic_parts(part)
+            if _hides_data(part):
+                raise pickle.PicklingError(f"{type(part).__qualname__} keeps data out of its JSON")
+            return NotImplemented
 
     file = BytesIO()
     Pickler(file, protocol=5).dump(value)
     classes = [(_reference_to(cls), _fields_of(cls)) for cls in numbers]
     return {"path": path, "pickle": file.getvalue(), "classes": classes}
+
+
+def _generic_parts(cls: type) -> tuple[type, tuple[Any, ...]] | None:
+    """The origin and the arguments of a model such as `Page[Invoice]`; None for other classes."""
+    generic = vars(cls).get("__pydantic_generic_metadata__")
+    return (generic["origin"], generic["args"]) if generic and generic["origin"] else None
+
+
+def _hides_data(value: object) -> bool:
+    """Whether a pickle would store what the author of a class keeps out of its JSON form."""
+    if isinstance(value, Secret | SecretBytes | SecretStr):
+        return True
+    if _is_own(value):
+        return False
+    for name, field in getattr(type(value), "__pydantic_fields__", {}).items():
+        content = getattr(value, name, None)
+        if field.exclude or (field.exclude_if and field.exclude_if(content) and content):
+            return True
+    return isinstance(value, BaseModel) and bool(value.__pydantic_private__)
 
 
 def _data_of_files(value: Any) -> Iterator[bytes]:
@@ -236,9 +263,9 @@ def _reference_to(cls: type) -> type | tuple[str, str]:
         raise pickle.PicklingError(f"{cls.__qualname__} is defined in a function")
     with suppress(KeyError, AttributeError):
         found = _member(sys.modules[cls.__module__], cls.__qualname__)
-        if found is cls and "[" not in cls.__qualname__:
+        if found is cls:
             return _VERSION_PACKAGE.sub("", cls.__module__), cls.__qualname__
-    return cls  # a generic model, or a class of a pickled deployment: only the host can find these
+    return cls  # only the host can find a class of a pickled deployment
 
 
 def _fields_of(cls: type) -> list[str]:

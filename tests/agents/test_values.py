@@ -26,6 +26,10 @@ import pydantic
 from pydantic_ai import BinaryContent, ToolReturn
 
 DAY = datetime.date(2027, 3, 1)
+T = typing.TypeVar("T")
+
+class Page(pydantic.BaseModel, typing.Generic[T]):
+    items: list[T]
 
 class Invoice(pydantic.BaseModel):
     due_on: datetime.date = pydantic.Field(alias="dueOn")
@@ -37,14 +41,7 @@ class Color(enum.StrEnum):
 
 class Account(pydantic.BaseModel):
     full_name: str = pydantic.Field(serialization_alias="fullName")
-    token: pydantic.SecretStr = pydantic.SecretStr("hidden")
-    note: str = pydantic.Field("", exclude=True)
     tags: set[str] = {"a"}
-
-T = typing.TypeVar("T")
-
-class Page(pydantic.BaseModel, typing.Generic[T]):
-    items: list[T]
 
 @dataclasses.dataclass(frozen=True)
 class Box:
@@ -64,7 +61,8 @@ def values():
     return [
         "text", None, 1.0, {"plain": [1, True]}, {"kind": "tool-return"}, float("inf"),
         invoice, [invoice], {"invoice": invoice}, Box(invoice), Page[Invoice](items=[invoice]),
-        Account(full_name="Ann", note="private"), Color.RED, Pair(1, DAY), (1, 2), {3}, {1: DAY},
+        Page[list[Invoice] | None](items=[[invoice], None]),
+        Account(full_name="Ann"), Color.RED, Pair(1, DAY), (1, 2), {3}, {1: DAY},
         DAY, datetime.datetime(2027, 3, 1, tzinfo=datetime.UTC), datetime.timedelta(days=1),
         decimal.Decimal("1.50"), uuid.UUID(int=1), pathlib.Path("a/b"), b"text", b"\\xff\\x00",
         collections.OrderedDict(b=1, a=2), collections.defaultdict(list, a=[DAY]),
@@ -182,8 +180,40 @@ def test_the_model_reads_the_same_after_a_class_has_changed(
     assert ("gets the result of agent.bill" in caplog.text) == (kind == "dict" and not pinned)
 
 
+def test_the_argument_of_a_generic_model_may_be_gone(island, deploy):
+    code = BILL.replace("Invoice(dueOn=DAY)", "Page[Invoice](items=[Invoice(dueOn=DAY)])")
+    run = deploy(code, CLASSES)["ann"].ask.start("bill refund")
+    request = next(emitted(run, "approval"))
+    deploy(code, CHANGES["gone"][0])
+    approve(run, request)
+    island.advance(0)
+    assert run.status().state == "completed"
+    assert run.result(SOON_S) == ("dict", date(2027, 3, 1))
+
+
+@pytest.mark.parametrize(
+    "login",
+    [
+        "class Login(pydantic.BaseModel): key: pydantic.SecretStr = pydantic.SecretStr(KEY)",
+        "class Login(pydantic.BaseModel): key: str = pydantic.Field(KEY, exclude=True)",
+        "class Login(pydantic.BaseModel): key: str = pydantic.Field(KEY, exclude_if=bool)",
+        "class Login(pydantic.BaseModel): _key: str = KEY",
+        "@pydantic.dataclasses.dataclass\nclass Login: x: str = pydantic.Field(KEY, exclude=True)",
+    ],
+    ids=["secret", "excluded", "excluded if", "private", "dataclass"],
+)
+def test_what_the_json_form_hides_is_not_stored(island, deploy, login):
+    classes = f"{CLASSES}\nKEY = '2retnuh'[::-1]\n{login}"
+    chats = deploy(BILL.replace("Invoice(dueOn=DAY)", "Login()"), classes)
+    run = chats["ann"].ask.start("bill refund")
+    request = next(emitted(run, "approval"))
+    assert b"hunter2" not in stored_bytes(island)
+    approve(run, request)
+    assert run.result(SOON_S) == ("dict", date(2027, 3, 1))
+
+
 def test_a_value_that_cannot_be_pickled_has_its_json_form(deploy, provider):
-    locked = CLASSES + "    _lock = pydantic.PrivateAttr(default_factory=threading.Lock)"
+    locked = CLASSES + "    def __getstate__(self): return threading.Lock()"
     assert deploy(BILL, locked)["ann"].ask("bill") == ("dict", date(2027, 3, 1))
     assert read_by(provider) == {"dueOn": "2027-03-01"}
 
