@@ -20,12 +20,16 @@ log = logging.getLogger("paxos_ray")
 
 SIGNAL: Final = "approval"
 
+MAX_NOTICES: Final = 100
+"""Of ignored answers in one wait. More could fill the output, which the answer still needs."""
+
 
 class Approval(BaseModel):
     """The value of the signal `"approval"`. A dict with the same fields works, too.
 
     The first answer to a request counts. For each other signal of this name, the run emits an item
-    of the type `approval_ignored` and logs a warning, as soon as it waits for an approval."""
+    of the type `approval_ignored` and logs a warning, as soon as it waits for an approval. It does
+    so for the first hundred in each wait."""
 
     model_config = ConfigDict(frozen=True, strict=True, extra="forbid")
 
@@ -97,14 +101,16 @@ class _Inbox:
 
     def _ignore(self, id: str | None, reason: str, detail: str = "") -> None:
         context = paxos_ray.context(paxos_ray.RunContext)
+        self._ignored += 1
+        if self._ignored > MAX_NOTICES:
+            return
         if not context.is_replaying:
             log.warning("the run %r ignores an approval: %s%s", context.run_id, reason, detail)
-        self._ignored += 1
         # Where release 0.14 has emitted nothing, one more item would repeat the item after it.
         if context.patched(f"paxos_ray.approval_ignored {self._first_id} {self._ignored}"):
             waits_for = [each for each, answer in self.answers.items() if not answer.done()]
             notice = {"type": "approval_ignored", "id": id, "reason": reason}
-            with suppress(paxos_ray.TooLarge):  # a flood of signals must not end the wait
+            with suppress(paxos_ray.TooLarge):  # a notice must not end the wait
                 context.emit({**notice, "waits_for": waits_for})
 
 

@@ -45,6 +45,18 @@ def test_neither_a_second_click_nor_a_wrong_value_approves_the_next_call(island,
     assert [each["id"] for each in emitted(run, "approval_ignored")] == [first["id"], None, None]
 
 
+def test_a_flood_of_wrong_ids_does_not_fill_the_output(island, deploy, monkeypatch, caplog):
+    monkeypatch.setattr("paxos_ray.agents.approvals.MAX_NOTICES", 2)
+    run = deploy()["ann"].ask.start("refund")
+    request = next(emitted(run, "approval"))
+    for id in "abcde":
+        approve(run, {"id": id})
+    approve(run, request)
+    assert run.result(SOON_S) == shown_text(run) == "Done: paid"
+    assert [each["id"] for each in emitted(run, "approval_ignored")] == ["a", "b"]
+    assert caplog.text.count("ignores an approval") == 2
+
+
 def test_the_output_names_a_wrong_id_once_and_the_open_ones(island, deploy):
     chats = deploy("""
         async def answer(prompt):
