@@ -22,6 +22,7 @@ from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.ray_use import LinkWithRay
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.succession import end_owner, joined_hosts, write
+from paxos_ray.local.agent_overrides import OverrideWarning
 from paxos_ray.machines import LEVEL, encode_raise
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
@@ -72,6 +73,7 @@ class RunningIsland:
             self._take_over()
             self.hosts = EmbeddedHosts(self.server, self.new_client)
             self.client = self.new_client()
+            self.client.on_send = OverrideWarning(self.name)
             self.server.reporter.begin(self.hosts, self.ownership.predecessor.is_ending)
             self.has_started = True
             commands.listen(self.hosts)

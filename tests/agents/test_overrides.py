@@ -25,9 +25,10 @@ from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.test import TestModel
 
+import paxos_ray
 from paxos_ray import testing
 from paxos_ray.http import router
-from tests.agents.application import approve, attempts, comparable, release, shown_text
+from tests.agents.application import approve, attempts, comparable, emitted, release, shown_text
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.support.soon import SOON_S, until
@@ -251,6 +252,43 @@ def test_the_tools_of_an_override_get_steps(island, project, tools):
     assert outside.notes == ["book"]
 
 
+def test_each_run_keeps_the_model_that_it_has_passed(island, deploy, provider):
+    chats = deploy("""
+        from pydantic_ai.models.openai import OpenAIChatModel
+        from pydantic_ai.providers.openai import OpenAIProvider
+
+        async def answer(prompt):
+            local = OpenAIProvider(base_url=os.environ["OPENAI_BASE_URL"])
+            model = OpenAIChatModel("gpt-4o", provider=local, settings={"seed": int(prompt[-1])})
+            return (await agent.run(prompt, model=model)).output
+    """)
+    runs = [chats[seed].ask.start(f"refund {seed}") for seed in range(3)]
+    requests = [next(emitted(run, "approval")) for run in runs]
+    island.kill_hosts()
+    for run, request in reversed([*zip(runs, requests, strict=True)]):
+        approve(run, request)
+        assert run.result(SOON_S) == "Done: paid"
+    asked = {(each["messages"][0]["content"], each["seed"]) for each in provider.requests}
+    assert asked == {(f"refund {seed}", seed) for seed in range(3)}
+
+
+def test_the_tools_of_a_decorated_toolset_get_steps(island, deploy):
+    chats = deploy("""
+        def book():
+            outside.notes.append("book")
+            return "booked"
+
+        @agent.toolset
+        def stock(ctx):
+            return pydantic_ai.FunctionToolset([book])
+    """)
+    run = chats["ann"].ask.start("book refund")
+    request = next(emitted(run, "approval"))
+    island.kill_hosts()
+    approve(run, request)
+    assert (run.result(SOON_S), outside.notes) == ("Done: booked, paid", ["book"])
+
+
 def test_an_overridden_run_can_wait_for_an_approval(island, agent, chats):
     model = TestModel(call_tools=["refund"])
     with agent.override(model=model):
@@ -326,6 +364,20 @@ def test_a_capture_keeps_the_first_run_and_an_override_only_its_agent(agent, cha
     with capture_run_messages() as messages, Agent("test").override(model=saying("other")):
         assert [chats["ann"].ask(each) for each in ("one", "two")] == ["Done: one", "Done: two"]
     assert [message.parts[0].content for message in messages] == ["one", "Done: one"]
+
+
+def test_an_embedded_island_warns_once_that_it_ignores_an_override(agent, tmp_path, caplog):
+    island = paxos_ray.embed("desk", storage=tmp_path / "island")
+    try:
+        counter = island.counter("calls")
+        counter.increment()
+        assert "override" not in caplog.text
+        with agent.override(model=saying("faked")):
+            counter.increment()
+            counter.increment()
+    finally:
+        island.shutdown()
+    assert caplog.text.count("does not reach the embedded island") == 1
 
 
 def test_other_variables_of_the_test_stay_with_it(chats):

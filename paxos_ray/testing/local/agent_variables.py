@@ -14,16 +14,14 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.host.slots import CALLS, STARTS, Outcome, Turn, TurnKind
+from paxos_ray.local.agent_overrides import LIBRARY, Overrides, present_overrides
 from paxos_ray.machines.context import current_context
-
-_LIBRARY: Final = "pydantic_ai"
-_OVERRIDE: Final = "_override_"  # begins the name of each variable that an agent's `override` sets
 
 
 class _Settings(NamedTuple):
     """The `overrides` of a caller, and the library's record of its `capture`, if it has one."""
 
-    overrides: tuple[tuple[ContextVar[Any], Any], ...] = ()
+    overrides: Overrides = ()
     capture: Any = None
 
 
@@ -73,7 +71,7 @@ class AgentVariables:
 
     def note(self, subject: Hashable = None) -> None:
         """For `Client.on_send`."""
-        if _LIBRARY not in sys.modules:
+        if LIBRARY not in sys.modules:
             return
         settings = _carried.get()  # a method's own overrides stay in its host
         if settings is None:
@@ -85,7 +83,7 @@ class AgentVariables:
 
     def run(self, group: str, turn: Turn, run: Callable[[Turn], Outcome]) -> Outcome:
         """Run a turn with its variables, in the present context."""
-        if _LIBRARY not in sys.modules:
+        if LIBRARY not in sys.modules:
             return run(turn)
         work = self._work_of(group, turn)
         work.enter(is_anew=turn.instance is None)
@@ -122,17 +120,15 @@ def _in_loop_of_hosts() -> bool:
 
 
 def _present_settings() -> _Settings:
-    variables = copy_context()
-    overrides = tuple(each for each in variables.items() if each[0].name.startswith(_OVERRIDE))
-    if not hasattr(sys.modules[_LIBRARY], "capture_run_messages"):  # it is still being imported
+    if not hasattr(sys.modules[LIBRARY], "capture_run_messages"):  # it is still being imported
         return _NONE
-    return _Settings(overrides, variables.get(_capture_variable()))
+    return _Settings(present_overrides(), copy_context().get(_capture_variable()))
 
 
 @cache
 def _capture_variable() -> ContextVar[Any]:
     def find() -> ContextVar[Any]:
-        with sys.modules[_LIBRARY].capture_run_messages():
+        with sys.modules[LIBRARY].capture_run_messages():
             return next(iter(copy_context()))
 
     return Context().run(find)

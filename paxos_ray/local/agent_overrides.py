@@ -1,0 +1,44 @@
+"""Finds the caller's `agent.override`, which Pydantic AI keeps in context variables."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Hashable
+from contextvars import ContextVar, copy_context
+from typing import Any, Final, TypeAlias
+
+from paxos_ray.machines.context import current_context
+
+log = logging.getLogger("paxos_ray")
+
+LIBRARY: Final = "pydantic_ai"
+_PREFIX: Final = "_override_"  # begins the name of each variable that an agent's `override` sets
+
+Overrides: TypeAlias = tuple[tuple[ContextVar[Any], Any], ...]
+
+
+def present_overrides() -> Overrides:
+    """The variables that overrides have set in the present context, with their values."""
+    return tuple(each for each in copy_context().items() if each[0].name.startswith(_PREFIX))
+
+
+class OverrideWarning:
+    """The `Client.on_send` of an embedded island. Its runs outlive the program, so they cannot
+    keep an override. A test that expects this of them would ask the real provider."""
+
+    def __init__(self, island: str) -> None:
+        self._island = island
+        self._has_warned = False
+
+    def __call__(self, _: Hashable) -> None:
+        """Warn of the first call from within an override."""
+        if self._has_warned or LIBRARY not in sys.modules or current_context.get() is not None:
+            return
+        if present_overrides():
+            self._has_warned = True
+            log.warning(
+                "agent.override does not reach the embedded island %r, whose agents keep their own "
+                "models and tools. In a test, use paxos_ray.testing.island()",
+                self._island,
+            )
