@@ -15,13 +15,19 @@ from typing import Any, NamedTuple, Protocol
 
 from pydantic_ai import AgentRunResult, DeferredToolRequests, ModelResponse, RunContext
 from pydantic_ai import durable_exec as engine
-from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering, WrapRunHandler
+from pydantic_ai.capabilities import (
+    AbstractCapability,
+    CapabilityOrdering,
+    Instrumentation,
+    WrapRunHandler,
+)
 from pydantic_ai.models import ModelRequestParameters
+from pydantic_ai.output import OutputContext
 from pydantic_core import PydanticSerializationError, to_json
 
 import paxos_ray
 from paxos_ray.agents.backend import StepBackend
-from paxos_ray.agents.checks import has_checks, hooks_of, leaves_of
+from paxos_ray.agents.checks import end_probe, has_checks, hooks_of, leaves_of
 from paxos_ray.agents.output import emitting
 from paxos_ray.agents.pieces import Piece, split
 from paxos_ray.agents.steps import current
@@ -99,7 +105,7 @@ class Answer:
             self._pass_response()
         elif self._requests:
             self._show(output)
-        elif self.is_checked:  # a hook has answered in place of the model
+        else:  # a hook has answered in place of the model
             with _context().draft() as draft:
                 if isinstance(output, str):
                     draft.replace(*_items(output, ""))
@@ -145,7 +151,8 @@ class Answer:
             text = drafted_text if is_shown or last.is_live else ""
             accepted_json = self._json(output)
         else:
-            text = output if self.is_checked or last.response is None else drafted_text
+            may_differ = self.is_checked or self.has_run_tools or last.response is None
+            text = output if may_differ else drafted_text
         if is_shown and last.response and text == drafted_text:
             if _is_same_json("".join(jsons), accepted_json):
                 return
@@ -221,7 +228,16 @@ class ShowAnswer(AbstractCapability[Any]):
 
     def get_ordering(self) -> CapabilityOrdering:
         """Outside of all that can change a result."""
-        return CapabilityOrdering(position="outermost", wraps=self._wrapped_types)
+        return CapabilityOrdering(
+            position="outermost", wraps=[*self._wrapped_types, Instrumentation]
+        )
+
+    async def wrap_output_process(
+        self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any, handler: Any
+    ) -> Any:
+        """Ends a probe before a trace gets it as the failed call of an output function."""
+        end_probe(output_context)
+        return await handler(output)
 
     async def wrap_run(
         self, ctx: RunContext[Any], *, handler: WrapRunHandler

@@ -17,6 +17,7 @@ from pydantic_ai import (
     AgentRunResult,
     DeferredToolRequests,
     DeferredToolResults,
+    ModelResponse,
     RunContext,
 )
 from pydantic_ai import durable_exec as engine
@@ -47,6 +48,7 @@ from paxos_ray.agents.answers import (
 )
 from paxos_ray.agents.approvals import SignalWaiter, ask_for_approvals
 from paxos_ray.agents.backend import StepBackend, variables_for_steps
+from paxos_ray.agents.checks import end_probe, has_output_function
 from paxos_ray.agents.models import kept_model
 from paxos_ray.agents.options import METADATA_KEY, MODEL_DEFAULTS, TOOL_DEFAULTS, checked
 from paxos_ray.agents.output import emit_progress, emit_response
@@ -80,15 +82,17 @@ class PaxosDurability(OverridableDurability):
 
     A check is an output validator, an output function, a `ModelFallback`, a
     `RaiseContentFilterError`, or a hook of yours that gets the answer: one after or around the run,
-    a node or a model request, or any hook before, after or around the output. The library hides an
-    output function that only `run(output_type=…)` names, so that counts from its first call on.
+    a node or a model request, or any hook before, after or around the output. An agent that
+    runs within the output function or validator of another counts as checked, too.
 
     A replay recognizes a step by the agent's name, the user's prompt, the kind of the
     request, and for a tool by its name, its toolset and the id of the call.
 
     A tool's result is stored in its JSON form, and also as a pickle if that form would change it.
-    The messages have the JSON form if the value cannot be pickled, if its class is defined in a
-    function, and in a replay after its class has changed. Events from a tool's `ctx.emit` arrive
+    The messages have the JSON form if the value has a secret, an excluded field or a private
+    attribute, if it cannot be pickled, if its class is defined in a function, and in a replay after
+    its class has changed. But a run that is not pinned pauses if that class is gone, and the tool
+    is detached or its code was deployed as a pickle. Events from a tool's `ctx.emit` arrive
     when the tool has ended. It has the context variables of the method and of hooks, but not
     those that a wrapper of its toolset sets. The `ctx` of a detached tool is the library's
     `DurableRunContext`: it has a copy of `deps`, but no messages, `emit` or `enqueue`.
@@ -221,12 +225,22 @@ class PaxosDurability(OverridableDurability):
         ):
             return await super().wrap_run(ctx, handler=handler)
 
+    async def wrap_model_request(self, ctx: RunContext[Any], **request: Any) -> ModelResponse:
+        answer = current_answer.get() if self.has_wrap_run_event_stream else None
+        if answer is not None and not answer.is_checked:
+            answer.is_checked = await has_output_function(ctx)
+        return await super().wrap_model_request(ctx, **request)
+
+    async def before_output_validate(
+        self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any
+    ) -> Any:
+        end_probe(output_context)
+        return output
+
     async def before_output_process(
         self, ctx: RunContext[Any], *, output_context: OutputContext, output: Any
     ) -> Any:
-        answer = current_answer.get() if self.has_wrap_run_event_stream else None
-        if answer is not None and output_context.has_function:
-            answer.is_checked = True
+        end_probe(output_context)
         return output
 
     async def wrap_tool_execute(

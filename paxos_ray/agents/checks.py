@@ -5,20 +5,13 @@ from __future__ import annotations
 
 from ast import literal_eval
 from collections.abc import Iterator, Sequence
-from functools import partial
-from inspect import isfunction, ismethod
+from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, Final, NoReturn
 
-from pydantic_ai import (
-    Agent,
-    NativeOutput,
-    PromptedOutput,
-    RunContext,
-    TextOutput,
-    ToolOutput,
-    capabilities,
-)
+from pydantic_ai import Agent, ModelRetry, RunContext, UserError, capabilities
 from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.output import OutputContext
 
 _HOOKS: Final = frozenset(
     (
@@ -33,15 +26,36 @@ _HOOKS: Final = frozenset(
 _JUDGES: Final = capabilities.ModelFallback, capabilities.RaiseContentFilterError
 """The library's other capabilities have such hooks only to observe, or to pass a call on."""
 
+_found: ContextVar[list[bool] | None] = ContextVar("paxos_ray output functions", default=None)
+
 
 async def has_checks(ctx: RunContext[Any]) -> bool:
-    """Whether the run has an output validator, an output function, or such a hook."""
-    assert ctx.agent is not None and ctx.root_capability is not None
-    return (
-        _has_function(ctx.agent.output_type)
-        or any(not _HOOKS.isdisjoint(hooks_of(each)) for each in leaves_of(ctx.root_capability))
-        or await _has_validators(ctx)
-    )
+    """Whether the run has an output validator, or such a hook."""
+    assert ctx.root_capability is not None
+    return any(map(hooks_of, leaves_of(ctx.root_capability))) or await _has_validators(ctx)
+
+
+async def has_output_function(ctx: RunContext[Any]) -> bool:
+    """Whether a run that is about to make a request has an output function. Only the hooks of an
+    output learn that, so this submits one of each type, which `end_probe` rejects. No code of the
+    user sees them unless the run `has_checks`, and they use up no retry."""
+    names = list(ctx.output_tools)
+    found: list[bool] = []
+    token = _found.set(found)
+    try:
+        for name in names:
+            with suppress(ModelRetry, UserError):
+                await ctx.submit_output(name, {"response": ""})
+    finally:
+        _found.reset(token)
+    return any(found) or len(found) < len(names)
+
+
+def end_probe(output_context: OutputContext) -> None:
+    """For the first hooks of an output. Raises `ModelRetry` within `has_output_function`."""
+    if (found := _found.get()) is not None:
+        found.append(output_context.has_function)
+        raise ModelRetry("this output only looks for an output function")
 
 
 def leaves_of(root: AbstractCapability[Any]) -> Iterator[AbstractCapability[Any]]:
@@ -71,17 +85,6 @@ def hooks_of(capability: AbstractCapability[Any]) -> set[str]:
 
 def _is_foreign(hook: object) -> bool:
     return not f"{getattr(hook, '__module__', '')}.".startswith(("pydantic_ai.", "paxos_ray."))
-
-
-def _has_function(output_type: object) -> bool:
-    if isinstance(output_type, ToolOutput):
-        return _has_function(output_type.output)
-    if isinstance(output_type, NativeOutput | PromptedOutput):
-        return _has_function(output_type.outputs)
-    if isinstance(output_type, Sequence) and not isinstance(output_type, str):
-        return any(map(_has_function, output_type))
-    is_function = isfunction(output_type) or ismethod(output_type)
-    return is_function or isinstance(output_type, TextOutput | partial)
 
 
 class _Allowed(Exception):

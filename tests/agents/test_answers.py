@@ -88,6 +88,11 @@ CHECKS = {
         async def answer(prompt):
             return (await agent.run(prompt, capabilities=[Guard()])).output
     """,
+    "output function of a run": """
+        build()
+        async def answer(prompt):
+            return (await agent.run(prompt, output_type=TextOutput(check))).output
+    """,
     "wrapped durability": """
         model = scripted(["You get 90% off."], ["You get 5% secret off."])
         wrapper = capabilities.WrapperCapability(PaxosDurability(**OPTIONS))
@@ -180,6 +185,7 @@ def test_a_kill_at_each_step_and_later_replays_change_nothing(island, start, str
         "build()",
         "build(others=[Hooks(before_run=lambda ctx: None), capabilities.Instrumentation()])",
         "build(others=[capabilities.RetryOnModelErrors()])",
+        "build(output_type=[str, Offer])",
     ],
 )
 def test_without_a_check_the_text_comes_at_once(start, code, monkeypatch):
@@ -193,14 +199,70 @@ def test_early_text_that_is_accepted_as_it_is_stays(start):
     assert received(run) == shown_text(run) == "Fine."
 
 
-def test_an_output_function_of_one_run_is_followed_from_its_first_call(start):
+def test_agents_that_run_at_once_or_in_a_tool_have_their_own_checks(island, start):
+    code = """
+        inner = build()
+        inner.output_validator(check)
+        model = scripted([("ask", "{}")], ["End."])
+        agent = Agent(model, name="outer", capabilities=[PaxosDurability()])
+
+        @agent.tool_plain(durable=False)
+        async def ask():
+            return [each.output for each in await asyncio.gather(inner.run("a"), inner.run("a"))]
+    """
+    with island.kill_at():
+        run = start(code)
+        assert run.result(SOON_S) == "End."
+    assert shown_text(run) == f"{ACCEPTED}{ACCEPTED}End."
+    assert "90" not in received(run)
+
+
+def test_looking_for_an_output_function_calls_none_and_uses_no_retry(start):
     run = start("""
-        build()
-        async def answer(prompt):
-            return (await agent.run(prompt, output_type=TextOutput(check))).output
+        def note(text: str):
+            outside.notes.append(text)
+            return check(text)
+        build(output_type=TextOutput(note), retries=1)
     """)
-    assert run.result(SOON_S) == shown_text(run) == ACCEPTED
-    assert "secret" not in received(run)
+    assert run.result(SOON_S) == ACCEPTED
+    assert set(outside.notes) == {"You get 90% off.", "You get 5% secret off."}
+
+
+def test_looking_for_an_output_function_leaves_no_span(start):
+    run = start("""
+        from opentelemetry import trace
+        from pydantic_ai.models.instrumented import InstrumentationSettings
+
+        class Tracer(trace.NoOpTracer):
+            def get_tracer(self, *_):
+                return self
+
+            def start_span(self, name, *args, **kwargs):
+                outside.notes.append(name)
+                return super().start_span(name, *args, **kwargs)
+
+        build(scripted(["Fine."]), output_type=TextOutput(check))
+        agent.instrument = InstrumentationSettings(tracer_provider=Tracer())
+
+        async def answer(prompt):
+            outside.notes.append("run")
+            return (await agent.run(prompt)).output
+    """)
+    assert run.result(SOON_S) == "Fine."
+    assert sum("check" in name for name in outside.notes) in range(
+        1, outside.notes.count("run") + 1
+    )
+
+
+def test_followers_get_an_answer_that_a_hook_submits(start):
+    run = start("""
+        async def submit(ctx, request_context):
+            if len(ctx.messages) > 1:
+                await ctx.submit_output("final_result", {"response": "Submitted."})
+            return request_context
+        build(scripted([("find", '{"article": "x"}')]), [Hooks(before_model_request=submit)])
+    """)
+    assert run.result(SOON_S) == shown_text(run) == "Submitted."
 
 
 def test_the_answer_of_a_hook_needs_no_request(start):
@@ -238,6 +300,41 @@ def test_new_code_can_add_a_check_to_an_open_run(start, deploy):
     assert run.result(SOON_S) == received(run) == "5% off."
 
 
+@pytest.mark.parametrize("is_added", [True, False])
+def test_followers_end_with_the_result_if_a_check_changes_after_the_answer(
+    island, start, deploy, is_added
+):
+    def code(has_check):
+        return f"""
+build(scripted(["5% secret off."])){".output_validator(check)" * has_check}
+async def answer(prompt):
+    text = (await agent.run(prompt)).output
+    await context().receive("go")
+    return text
+"""
+
+    run = start(code(not is_added))
+    island.advance(0)
+    deploy(f"{SCRIPTED}\nOPTIONS = {{}}\n{code(is_added)}")
+    run.signal("go")
+    assert run.result(SOON_S) == shown_text(run) == ("5% off." if is_added else "5% secret off.")
+
+
+def test_a_retry_from_a_request_shows_its_answer_once(start):
+    outside.faults.add("broken")
+    run = start(f"""
+        {VALIDATOR}
+        async def answer(prompt):
+            text = (await agent.run(prompt)).output
+            assert "broken" not in outside.faults
+            return text
+    """)
+    reaches(run, "failed")
+    outside.faults.clear()
+    run.retry(from_step=run.steps()[0].id)
+    assert run.result(SOON_S) == shown_text(run) == shown(run, "text") == ACCEPTED
+
+
 def test_the_open_runs_of_release_0_14_end_with_their_accepted_answers(island, project):
     project.write({"offers.py": offers.FILE.with_suffix(".py.txt").read_text()})
     chats = adopt(island, "chats", pickle.loads(offers.FILE.read_bytes()))
@@ -259,6 +356,10 @@ STRUCTURED = {
     "native": ("NativeOutput(Offer)", [INVALID], [f"\n{OFFER}"]),
     "prompted": ("PromptedOutput(Offer)", [INVALID], [f"```json\n{OFFER}\n```"]),
 }
+FOR_ONE_RUN = """
+async def answer(prompt):
+    return (await agent.run(prompt, output_type={})).output
+"""
 
 
 def structured(mode):
@@ -288,6 +389,8 @@ def test_structured_output_comes_in_parts_of_its_json(start, mode):
         f"{structured('tool')}.output_validator(check_offer)",
         f"{structured('native')}.output_validator(check_offer)",
         structured("tool").replace("=Offer", "=check_offer"),
+        structured("tool") + FOR_ONE_RUN.format("check_offer"),
+        structured("native") + FOR_ONE_RUN.format("NativeOutput(check_offer)"),
     ],
 )
 def test_checks_apply_to_structured_output(start, code, stream):
