@@ -23,6 +23,7 @@ _FOR_TOOLS: Final = {*signature(paxos_ray.step.options).parameters} - {
     "by_reference",
 }
 _IN_HOST: Final = _FOR_TOOLS - {"detached", "ray_options"}
+_TRANSIENT_STATUSES: Final = frozenset((408, 429, 500, 502, 503, 504, 529))
 
 
 def checked(subject: str, options: object, may_detach: bool = False) -> Options:
@@ -44,8 +45,12 @@ def checked(subject: str, options: object, may_detach: bool = False) -> Options:
 
 
 def _is_transient(error: BaseException) -> bool:
-    if isinstance(error, exceptions.ModelHTTPError) and error.provider_retry_hint is False:
-        return False
+    if isinstance(error, exceptions.ModelHTTPError):
+        if error.provider_retry_hint is False:
+            return False
+        has_category = type(error) is not exceptions.ModelHTTPError  # as from the library's models
+        if not has_category:
+            return error.status_code in _TRANSIENT_STATUSES
     return isinstance(error, (*TRANSIENT_MODEL_ERRORS, paxos_ray.TimedOut))
 
 

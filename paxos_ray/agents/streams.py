@@ -88,7 +88,8 @@ def sends_reasons(model: Model) -> bool:
 def _view_of(model: Model, name: str, value: object) -> Model:
     """The model, but with another value of one attribute. Unlike a copy, it shares all the others,
     so a user's model that counts its requests, or renews a token, keeps that."""
-    view: Model = object.__new__(_view_class(type(model), name))
+    cls: Any = type(model)
+    view: Model = object.__new__(_view_class(cls, name))
     object.__setattr__(view, "__dict__", vars(model))
     object.__setattr__(view, name, value)
     return view

@@ -73,6 +73,23 @@ def test_a_request_follows_retry_after_through_a_kill(island, deploy, provider):
     assert run.result(SOON_S) == "Done: hello"
 
 
+@pytest.mark.parametrize(("status", "count"), [(429, 3), (503, 3), (400, 1)])
+def test_the_status_decides_for_a_model_of_ones_own(deploy, status, count):
+    chats = deploy(f"""
+        from pydantic_ai.models.function import FunctionModel
+
+        def fail(messages, info):
+            raise pydantic_ai.ModelHTTPError({status}, "own")
+
+        durability = PaxosDurability(model_step={{"pause_s": 0}})
+        agent = Agent(FunctionModel(fail), capabilities=[durability])
+    """)
+    run = chats["ann"].ask.start("hello")
+    with pytest.raises(ModelHTTPError):
+        run.result(SOON_S)
+    assert attempts(run) == [("agent.model", count)]
+
+
 def test_a_rejection_is_final_and_stores_no_key(island, deploy, provider):
     provider.faults = [None, (401, {})]
     run = deploy()["ann"].ask.start("find")
