@@ -42,7 +42,7 @@ _NATIVE_DOMAINS: Final = {
     "google-cloud": "googleapis.com",
     "mistral": "api.mistral.ai",
 }
-"""Likewise, but only in their own APIs, and not in their imitations of OpenAI's."""
+"""These providers send finish reasons in their own APIs. Their imitations of OpenAI's may not."""
 
 _is_streaming: ContextVar[bool] = ContextVar("paxos_ray agent streams", default=False)
 
