@@ -65,7 +65,7 @@ class Finder:
             search.set_result(group)
 
     def _warn_of_differences(self, deployed: Mapping[str, str]) -> None:
-        """It is no error, since a server and a deployment cannot change at the same moment."""
+        """A difference is no error, since a server and a deployment cannot change at once."""
         differences = [
             f"{name} is deployed as a {deployed[name]}, not a {kind}"
             if name in deployed

@@ -89,7 +89,7 @@ def problem(status: int, detail: str, headers: Mapping[str, str] | None = None) 
 
 
 def for_read(found: Problem) -> Problem:
-    """The same problem for a request that changes nothing."""
+    """A problem as it is worded for a request that changes nothing."""
     return found.model_copy(update={"detail": found.detail.removesuffix(f" {_MAY_APPLY}")})
 
 
