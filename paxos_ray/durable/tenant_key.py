@@ -27,7 +27,7 @@ TenantKey: TypeAlias = Annotated[str, IsTenantKey]
 """A string that is the key of an actor of the client's tenant, as in
 `def transfer(self, to: TenantKey, amount: int)`.
 
-An [HTTP router](../http.md#tenants) with a `tenant` gives it the prefix that the key in the path
+An HTTP router with a `tenant` gives it the prefix that the key in the path
 gets, so `"bob"` arrives as `"acme/bob"`. It removes that prefix from results, and from the models
 and dataclasses that a run emits. A key without that prefix is shown as it is. For Python callers,
 type checkers, and a router without a `tenant`, this is a plain `str`.
