@@ -90,10 +90,10 @@ class PaxosDurability(OverridableDurability):
 
     A tool's result is stored in its JSON form, and also as a pickle if that form would change it.
     The messages have the JSON form if the value has a secret, an excluded field or a private
-    attribute, if it cannot be pickled, if its class is defined in a function, and in a replay after
-    its class has changed. But a run that is not pinned pauses if that class is gone, and the tool
-    is detached or its code was deployed as a pickle. Events from a tool's `ctx.emit` arrive
-    when the tool has ended. It has the context variables of the method and of hooks, but not
+    attribute, if it cannot be pickled, if its class is defined in a function or deployed as a
+    pickle, and in a replay after its class has changed. But if the tool is detached, a run that is
+    not pinned pauses if that class is gone. Events from a tool's `ctx.emit` arrive when the tool
+    has ended. It has the context variables of the method and of hooks, but not
     those that a wrapper of its toolset sets. The `ctx` of a detached tool is the library's
     `DurableRunContext`: it has a copy of `deps`, but no messages, `emit` or `enqueue`.
 

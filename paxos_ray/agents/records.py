@@ -258,14 +258,17 @@ def _member(module: object, name: str) -> Any:
 
 
 def _reference_to(cls: type) -> type | tuple[str, str]:
-    """Raises `PicklingError` for a class that a replay would make anew."""
+    """Raises `PicklingError` for a class of the user that no import finds. A replay would make it
+    anew, or it is part of a pickled deployment, whose host would pause the run if it were gone."""
     if "<locals>" in cls.__qualname__:
         raise pickle.PicklingError(f"{cls.__qualname__} is defined in a function")
     with suppress(KeyError, AttributeError):
         found = _member(sys.modules[cls.__module__], cls.__qualname__)
         if found is cls:
             return _VERSION_PACKAGE.sub("", cls.__module__), cls.__qualname__
-    return cls  # only the host can find a class of a pickled deployment
+    if cls.__module__.partition(".")[0] not in sys.stdlib_module_names:
+        raise pickle.PicklingError(f"{cls.__qualname__} cannot be imported")
+    return cls  # such as the type of None
 
 
 def _fields_of(cls: type) -> list[str]:

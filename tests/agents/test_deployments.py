@@ -95,6 +95,31 @@ def test_a_script_can_build_its_agent_in_the_method(island, monkeypatch):
     assert chats["ann"].ask("draw") == "Done: drawn"
 
 
+def test_a_run_of_a_script_goes_on_without_the_class_of_a_result(island, monkeypatch):
+    text = source("""
+        @dataclasses.dataclass
+        class Picture:
+            made_on: datetime.date
+
+        def draw(): return Picture(datetime.date(2027, 3, 1))
+
+        async def answer(prompt):
+            own = Agent("openai-chat:gpt-4o", tools=[draw], capabilities=[PaxosDurability()])
+            output = (await own.run(prompt)).output
+            await context().receive("go")
+            return output
+    """)
+    chats = island.actors("chats", script(monkeypatch, text).Chat, source=False)
+    run = chats["ann"].ask.start("draw")
+    until(lambda: "go" in (run.status().waits_for or ""))
+    renamed = script(monkeypatch, text.replace("Picture", "Image")).Chat
+    island.actors("chats", renamed, source=False)
+    run.signal("go")
+    until(lambda: run.status().state in ("completed", "paused"))
+    assert run.status().state == "completed"
+    assert "2027-03-01" in run.result(SOON_S)
+
+
 DETACHED = """
     import ray, time
 

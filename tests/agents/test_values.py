@@ -245,7 +245,8 @@ def test_a_file_is_stored_once_and_plain_values_need_no_pickle(island, project, 
     assert stored.count(b"originals") == pickles
 
 
-def test_the_class_of_a_script_is_found_again(island, monkeypatch):
+def test_a_class_of_a_pickled_deployment_has_its_json_form(island, monkeypatch):
+    """As in release 0.14, whose runs go on if new code lacks that class."""
     code = """
         def bill(): return Invoice(dueOn=DAY)
 
@@ -253,7 +254,7 @@ def test_the_class_of_a_script_is_found_again(island, monkeypatch):
             own = Agent("openai-chat:gpt-4o", tools=[bill], capabilities=[PaxosDurability()])
             invoice = (await own.run(prompt)).all_messages()[2].parts[0].content
             await context().receive("go")
-            return isinstance(invoice, Invoice)
+            return invoice
     """
     script = ModuleType("script")
     monkeypatch.setitem(sys.modules, "script", script)
@@ -262,7 +263,7 @@ def test_the_class_of_a_script_is_found_again(island, monkeypatch):
     island.advance(0)
     island.kill_hosts()
     run.signal("go")
-    assert run.result(SOON_S) is True
+    assert run.result(SOON_S) == {"dueOn": "2027-03-01"}
 
 
 @pytest.mark.parametrize(
