@@ -102,3 +102,11 @@ def test_the_field_of_a_signal_is_enforced(serve: Any) -> None:
     id = web.post("/a/place", json={"line": {"article": "rope"}, "signal": "rating"}).json()["id"]
     for rating, status in ((11, 422), (None, 422), (10, 204)):
         assert web.post(f"/a/runs/{id}/signals/rating", json=rating).status_code == status
+
+
+def test_a_deployment_warns_that_python_callers_would_get_a_field(
+    paxos_island: Any, caplog: Any
+) -> None:
+    paxos_island.actors("dials", Dial)
+    (warning,) = [text for text in caplog.messages if "only the HTTP router reads" in text]
+    assert "Dial.later, Dial.name, Dial.turn" in warning

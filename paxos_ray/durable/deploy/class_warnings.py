@@ -80,6 +80,36 @@ def warn_of_loops(name: str, cls: type) -> None:
         _log(name, [warning])
 
 
+def warn_of_fields(name: str, cls: type) -> None:
+    """Warn of the methods that have pydantic's `Field` in place of a default."""
+    methods = [
+        f"{cls.__qualname__}.{method}"
+        for method, function in functions_of(cls).items()
+        if any(map(_is_field, _defaults_of(function)))
+    ]
+    if methods:
+        warning = (
+            f"a parameter of {', '.join(methods)} has a Field as its default, which only the HTTP "
+            "router reads. If a Python caller leaves that argument out, the method gets the Field "
+            "itself. Write it as in `high: Annotated[int, Field(le=10)] = 5`"
+        )
+        _log(name, [warning])
+
+
+def _defaults_of(function: Any) -> tuple[Any, ...]:
+    """Nothing for a function under pydantic's `validate_call`, which reads fields itself."""
+    plain = inspect.unwrap(function, stop=lambda each: hasattr(each, "raw_function"))
+    by_name = getattr(plain, "__kwdefaults__", None) or {}
+    return *(getattr(plain, "__defaults__", None) or ()), *by_name.values()
+
+
+def _is_field(value: object) -> bool:
+    return any(
+        (each.__module__, each.__name__) == ("pydantic.fields", "FieldInfo")
+        for each in type(value).__mro__
+    )
+
+
 def _log(name: str, warnings: Iterable[str]) -> None:
     for text in dict.fromkeys(warnings):
         log.warning("the actors %r: %s", name, escaped(text))

@@ -26,6 +26,7 @@ from paxos_ray.durable.deploy.class_warnings import (
     warn_of_arguments,
     warn_of_class,
     warn_of_dotenv,
+    warn_of_fields,
     warn_of_loops,
 )
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
@@ -228,6 +229,7 @@ def _deploy(
         if files is None:
             warn_of_class(name, cls, code, None if own_hosts else variables, wanted.migrations)
         warn_of_arguments(name, wanted.args, wanted.kwargs)
+    warn_of_fields(name, cls)
     deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
     while True:
         # Another program may be faster, perhaps with the same code.
