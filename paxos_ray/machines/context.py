@@ -387,6 +387,7 @@ current_context: ContextVar[Any] = ContextVar("paxos_ray context", default=None)
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
+    from contextlib import AbstractContextManager
     from zoneinfo import ZoneInfo
 
     class _AnyContext(Context):
@@ -447,6 +448,9 @@ if TYPE_CHECKING:
 
         def emit(self, value: Any) -> None:
             """In a workflow or a step: add a value to the run's output."""
+
+        def draft(self) -> AbstractContextManager[Any]:
+            """In a workflow: a block whose steps' output the method can replace."""
 
         def patched(self, name: str) -> bool:
             """In a workflow: False in a run that had passed this line before it was added."""
