@@ -25,7 +25,9 @@ LONG_CHAT = """
 """
 
 
-def test_the_programs_of_the_guide(island, project, capsys, monkeypatch):
+@pytest.fixture
+def guide(island, project, capsys):
+    """The names that the guide's programs define, after they have run."""
     shown = programs("docs/agents.md")
     parts = [program for program in shown if program.startswith("# desk/chat.py")]
     project.write({"desk/chat.py": "\n".join(parts)})
@@ -34,8 +36,15 @@ def test_the_programs_of_the_guide(island, project, capsys, monkeypatch):
         if program not in parts:
             exec(program, names)
             assert not_printed(program, capsys.readouterr().out) == []
-    assert names["chats"]["bob"].ask("draw") == "Done: a picture of rope"
-    names["test_tracking"](island, monkeypatch)
+    return names
+
+
+def test_the_programs_of_the_guide(guide):
+    assert guide["chats"]["bob"].ask("draw") == "Done: a picture of rope"
+
+
+def test_the_test_of_the_guide(guide, island, monkeypatch):
+    guide["test_tracking"](island, monkeypatch)
 
 
 @pytest.mark.slow
