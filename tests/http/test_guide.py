@@ -180,6 +180,7 @@ def test_the_application(listen: Any) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:Using `httpx` with")  # Starlette now prefers httpx2
 def test_the_test_of_the_application() -> None:
     names = page(TEST)
     for _ in range(2):
