@@ -56,7 +56,7 @@ def router(
     - `timeout_s`: how long a request waits for an answer of the island or the actor.
     - `max_body_bytes`: the largest body.
     - `show_progress`: whether the status of a run has its `latest_output`, and what it `waits_for`.
-      Whoever may see a status then sees those, even if a dependency refuses them the events.
+      A client that may read a status then gets both, even if it may not follow the run.
 
     `group` can also be a handle. The router then asks at once which methods are deployed. Without
     `island`, it stays with the island of that handle.
