@@ -38,6 +38,10 @@ FIRST: Final = 1
 LEVEL: Final = 19
 """The highest level that this release knows."""
 
+OLDEST_SERVED: Final = 17
+"""The level of the oldest release whose processes can run beside those of this one. Callers take
+the features up to this level for granted. Lower levels occur only in stored logs and states."""
+
 
 @final
 class Feature:
@@ -260,6 +264,10 @@ class Feature:
     LIVE_QUERIES: Final = 19
     """A class can have live queries. Hosts of earlier releases would answer them as ordinary
     ones."""
+
+    NAMED_FIELDS: Final = 19
+    """The store has one operation each to start, commit, claim, retry and delete, whose optional
+    fields have names."""
 
 
 # Earlier releases have these names here.
