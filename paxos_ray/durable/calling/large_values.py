@@ -17,7 +17,6 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import in_event_loop
@@ -26,7 +25,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step, is_in_step
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.calling.port import call_store
-from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.handles.large_map import PATIENCE_S
 from paxos_ray.machines.actors.calls import Change, Store, change_of
 from paxos_ray.machines.actors.runs.values import (
@@ -162,8 +161,8 @@ def check_size(subject: str, size: int) -> None:
 
 class Loan:
     """Sends a pickle to the voters, who keep it until `end`, or else as long as the `run` does.
-    Errors name it by `subject`. Raises `TooLarge`, `StorageError`, `UpgradeNeeded`; and the errors
-    of an outage, unless it is for a `run` or a step."""
+    Errors name it by `subject`. Raises `TooLarge`, `StorageError`; and the errors of an outage,
+    unless it is for a `run` or a step."""
 
     def __init__(
         self, client: Client, pickled: bytes, subject: str, run: RunName | None = None
@@ -175,7 +174,6 @@ class Loan:
         packed = PackedValue(pickle.PickleBuffer(pickled))
         self.content = packed.content
         is_patient = run is not None or is_in_step()
-        with_patience(lambda: self._require_level(subject, len(pickled)), is_patient)
         try:
             with ending_on_error(self):
                 while not with_patience(lambda: untraced(self._store, packed, run), is_patient):
@@ -196,15 +194,6 @@ class Loan:
             self.end()
         else:
             response.when_done(lambda: self.end_with(response))
-
-    def _require_level(self, subject: str, size: int) -> None:
-        try:
-            feature_level.require(self._client, Feature.RUN_VALUES)
-        except UpgradeNeeded:
-            if size <= MESSAGE_BYTES:
-                raise
-            error = too_large(f"until the island is renewed, {subject} cannot have", size)
-            raise error from None
 
     def _store(self, packed: PackedValue, run: RunName | None) -> bool:
         """Returns whether the value has its keys, and the voters have it."""

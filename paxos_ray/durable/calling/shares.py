@@ -29,7 +29,6 @@ from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.run_rows import ENDED, STATES, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
-from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import Overloaded, TimedOut
 
@@ -123,10 +122,7 @@ class Shares:
         return True
 
     async def _has_open_run(self, key: str) -> bool:
-        waiter = Waiter(self._client)
-        if not await waiter.has_level(Feature.RUN_SEARCH):
-            return True
-        ask = waiter.reader(self._group)
+        ask = Waiter(self._client).reader(self._group)
         wanted = RunFilter(states=_OPEN, key=key).plain()
         before = maxsize
         while before:

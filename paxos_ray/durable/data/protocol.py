@@ -203,10 +203,10 @@ class Placeholder(NamedTuple):
 PROBE: Final = -1
 PROBE_KNOWN: Final = -2
 """A part for the slot `PROBE` asks whether a host knows notes and placeholders. If so, it lists
-`PROBE_KNOWN` among the slots that have moved. A host before release 0.14 lists `PROBE`."""
+`PROBE_KNOWN` among the slots that have moved. A host of release 0.13 lists `PROBE`."""
 
 NOTE: Final = 0
-"""The number of a `WireCall` that is no call, and of its reply. Earlier releases ignore both."""
+"""The number of a `WireCall` that is no call, and of its reply. Release 0.13 ignores both."""
 
 RECEIPT: Final = "<receipt>"
 """The method of a note with a packed `Receipt`."""
@@ -275,8 +275,7 @@ def encode_error(error: MachineError) -> bytes:
 
 
 def encode_run_id(key: str, id: str) -> bytes:
-    """The reply to a call that has started a run, for whose result the caller is to wait. Callers
-    of releases without workflows read only the error before it."""
+    """The reply to a call that has started a run, for whose result the caller is to wait."""
     return RUN_STARTED + pickle.dumps((key, id), 5)
 
 
@@ -294,4 +293,5 @@ MUST_EXIST: Final = "<must exist>"
 """A keyword among the arguments of a query that must not create its actor. The host removes it."""
 
 RUN_STARTED: Final = encode_error(OperationFailed("it has begun; waiting needs paxos_ray 0.9"))
-"""See `encode_run_id`."""
+"""The prefix of a reply from `encode_run_id`. No caller shows this error, but its bytes are fixed:
+stored replies have them, and so do the hosts of earlier releases."""

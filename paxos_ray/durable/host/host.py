@@ -597,10 +597,8 @@ class Host:
             change = change_of(group, Store.release, self.id, indices)
         elif (watch := self.turns.idle_watch) is not None:
             change = change_of(group, Store.claim_and_watch, self.id, indices, watch.keep_ms)
-        elif self.turns.runs.level >= Feature.REPEATED_MESSAGES:
-            change = change_of(group, Store.claim_with_crashes, self.id, indices)
         else:
-            change = change_of(group, Store.claim, self.id, indices)
+            change = change_of(group, Store.claim_with_crashes, self.id, indices)
         self._store.change_slots(change, self._on_changed)
 
     def _on_changed(self, claimed: list[ClaimedSlot] | None) -> None:

@@ -11,7 +11,6 @@ import paxos_ray
 from paxos_ray.durable.calling import large_values
 from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.local.server import CompletedCall
-from paxos_ray.machines.level import Feature
 from tests.durable import outside
 from tests.durable.ballast import LARGE, SIZE, fill
 from tests.durable.runs import ignores_unheard_errors, reaches
@@ -315,20 +314,6 @@ def test_large_arguments_are_refused_where_nothing_could_keep_them(start, keys, 
     with pytest.raises(paxos_ray.TooLarge, match=advice):
         run.result(SOON_S)
     assert keys() == 0
-
-
-@pytest.mark.parametrize(
-    ("body", "error", "notes"),
-    [
-        (f"await step(lambda: bytes(note({SIZE})))", paxos_ray.TooLarge, [SIZE]),
-        ("await step.options(by_reference=True)(note, 1)", paxos_ray.UpgradeNeeded, []),
-    ],
-)
-def test_an_island_of_an_earlier_release_refuses_them(start, monkeypatch, body, error, notes):
-    monkeypatch.setattr(Feature, "RUN_VALUES", Feature.RUN_VALUES + 1_000)
-    with pytest.raises(error, match="renew"):
-        start(body).result(SOON_S)
-    assert outside.notes == notes
 
 
 def test_a_step_stores_its_result_in_a_full_island(island, start, keys):

@@ -21,7 +21,6 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     topic,
 )
-from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.wire.errors import TimedOut
 from tests.durable.calling.copies import private_copy
@@ -202,15 +201,6 @@ def test_a_step_has_its_failed_child_retried(island):
     island.answers["run"] = [record(FAILED), record(COMPLETED)]
     assert asyncio.run(run_waiting.taken_run(island.client, NAME, step)).state == COMPLETED
     assert [each for each in island.asked if each[0] not in ("run", "deployment")] == [("retry",)]
-
-
-def test_an_old_citizen_is_asked_for_the_record_and_then_for_the_output(island):
-    island.answers["run_output"] = [UnknownMethod("run_output")]
-    island.answers["run_page"] = [("method", WAITING, 4, 3, [b"row"])]
-    page = asyncio.run(run_waiting.output_of(island.client, NAME, 3, lambda _: True))
-    assert page == (record(WAITING), 0, [b"row"])
-    reads = [each for each in island.asked if each[0] in ("run", "run_page")]
-    assert reads == [("run", "sa", "run", False), ("run_page", "sa", "run", True, 3)]
 
 
 @pytest.mark.parametrize(
