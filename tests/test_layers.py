@@ -37,6 +37,8 @@ PUBLIC |= {"paxos_ray.durable.deploy.env_files"}
 PUBLIC |= {"paxos_ray.island.run_logs"}
 # Only commands use the embedded island of another process.
 PUBLIC |= {"paxos_ray.embedding.stored_folder"}
+# Options read paths as the API does. Its public home would load the simulator.
+PUBLIC |= {"paxos_ray.storage.paths"}
 # Sizes are written as in alarms, and control characters as in logs.
 PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.
