@@ -12,7 +12,7 @@ from typing import Any
 
 import griffe
 
-_QUERIES = ("QueryMethod", "Value", "Get", "_PageQuery")
+_QUERIES = ("QueryMethod", "Value", "Get")
 
 
 class Handles(griffe.Extension):

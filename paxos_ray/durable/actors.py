@@ -31,7 +31,6 @@ from paxos_ray.durable.data.protocol import (
     DROP_MESSAGE,
     FOR_ERASURE,
     FORCE_DELETE,
-    STOPPING,
     ActorName,
 )
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
@@ -234,7 +233,7 @@ class Actors(Messages, Generic[T]):
         one. It changes nothing: its call raises `TurnCancelled`, or its message is dead.
 
         A coroutine gets `CancelledError`. A thread cannot be stopped: it runs on, and its outcome
-        is ignored. For a workflow, use `Run.cancel`. Raises `TimedOut`, `UpgradeNeeded`.
+        is ignored. For a workflow, use `Run.cancel`. Raises `TimedOut`.
 
         Calls that the method has already made are not cancelled. Its thread can still call other
         actors or take an item from a queue, so give such waits a time limit.
@@ -244,7 +243,7 @@ class Actors(Messages, Generic[T]):
 
     def drop_waiting(self, key: ActorKey, id: str, *, timeout_s: Duration | None = None) -> bool:
         """Delete a message that waits for an actor, by the `id` that `inspect` shows. Returns False
-        if it does not wait any more. Raises `TimedOut`, `UpgradeNeeded`.
+        if it does not wait any more. Raises `TimedOut`.
 
         A delayed message cannot be deleted before its delay has passed."""
         return self._ask_host(key, DROP_MESSAGE, timeout_s, text("id", id))
@@ -321,7 +320,7 @@ class Actors(Messages, Generic[T]):
         The id and the end are compared with each run that matches the other filters. If those are
         many, the search takes many short queries. So it does if each filter matches many runs, but
         few runs match all. Each query may take `timeout_s`. Raises `InvalidArgument`, `TimedOut`,
-        and `UpgradeNeeded` for filters other than `state`."""
+        and below feature level 18 `UpgradeNeeded` for `id`, `ended_since` and `ended_until`."""
         wanted = search.checked_filter(
             state,
             tenant=tenant,
@@ -403,15 +402,14 @@ class Actors(Messages, Generic[T]):
         run has yet to use.
 
         `progress` is as for `scale`. By default this waits until all runs were tried. Raises
-        `TimedOut`, `InvalidArgument`, `UnknownRun`, `IslandHeld`, `UpgradeNeeded`; `WrongRunState`
-        for a run that has completed or was cancelled."""
+        `TimedOut`, `InvalidArgument`, `UnknownRun`, `IslandHeld`; `WrongRunState` for a run
+        that has completed or was cancelled."""
         deadline = Deadline(limit_of(timeout_s))
         if isinstance(runs, Run) and runs != self.run(runs.key, runs.id):
             raise InvalidArgument(f"{runs!r} is not a run of {self!r}")
         if not isinstance(runs, Run) and type(native(runs)) is not int:
             raise InvalidArgument(f"pass one Run, or the number of a version, not {runs!r}")
         version = None if isinstance(runs, Run) else integer("a version", runs, 1)
-        feature_level.require(self._client, Feature.PINNED_RUNS)
         current = self.status().version
         if version is not None and version > current:
             raise InvalidArgument(f"{self.name!r} have no version {version}: theirs is {current}")
@@ -473,7 +471,7 @@ class Actors(Messages, Generic[T]):
         `resume_admission`, also through deployments and restarts.
 
         Runs that have begun go on, and so that they can end, so do the runs that they wait for: see
-        `IslandActors.actors`. Raises `InvalidArgument`, `UpgradeNeeded`."""
+        `IslandActors.actors`. Raises `InvalidArgument`."""
         self._set_admission(limit, is_stopped=True)
 
     def resume_admission(self, limit: str = "max_runs") -> None:
@@ -571,8 +569,6 @@ class Actors(Messages, Generic[T]):
 
     def _ask_host(self, key: ActorKey, method: str, timeout_s: Duration | None, *args: str) -> bool:
         limit_s = limit_of(timeout_s)
-        if method in STOPPING:
-            feature_level.require(self._client, Feature.LONG_TURNS, limit_s)
         call = ActorMethod(self._client, self.name, encode_key(key), method)
         return bool(call.remote(*args).result(limit_s))
 

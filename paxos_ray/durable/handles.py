@@ -212,13 +212,13 @@ class ActorMethod(ObjectMethod):
         With `options(in_parents_place=True)`, a workflow or its step starts a child that shares its
         place under `max_runs`: the child begins beyond that limit, unless the parent has ended by
         then. In another group, it shares the place of its nearest ancestor in that group, if there
-        is one. The option raises `NoContext` where there is no parent, and `UpgradeNeeded`.
+        is one. The option raises `NoContext` where there is no parent.
 
         Limits admit a run and its steps by their `priority`, from -1,000 (first) to 1,000, and then
         take each `tenant` in turn. A child inherits both, unless it is given its own. The default
         is priority 0 without a tenant. Up to 16 `tags` help to find the run. A tenant, and a tag's
         name and value, are strings of up to 200 characters. A run that exists already keeps its
-        own. These options raise `InvalidArgument` and `UpgradeNeeded`.
+        own. These options raise `InvalidArgument`.
 
         In a method of a durable actor it is a message, so the run exists only after the commit.
         Raises `IdempotencyConflict` if the id was used with other arguments, `UnknownMethod` if the

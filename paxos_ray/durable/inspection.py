@@ -219,8 +219,7 @@ def _timer_of(timer: ListedTimer, cron: bytes | None, clock: int | None) -> Acto
 
 def _messages_in(found: Inspection, deployment: Layouts) -> list[WaitingMessage]:
     messages = []
-    ids = found.get("ids", ())  # an island before release 0.8 sends none
-    for fields, id in zip_longest(found["messages"], ids, fillvalue=""):
+    for fields, id in zip(found["messages"], found["ids"], strict=True):
         method, attempts, payload = ListedMessage._make(fields)
         args, kwargs = load_without_code(payload, deployment)
         messages.append(WaitingMessage(method, args, kwargs, attempts, id))

@@ -8,14 +8,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from typing_extensions import TypeVar
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.machines.actors.schema.retention_rows import (
     DEFAULT_KEEP_S,
 )
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.code_observers import Observer, observing, on_packed
 from paxos_ray.machines.values.checks import Duration, flag, seconds, text
 from paxos_ray.wire.errors import InvalidArgument
@@ -212,8 +210,6 @@ class IslandActors(IslandObjects):
         if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
             raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
         given = GivenLimits.checked(max_runs, limits)
-        if given is not None:
-            feature_level.require(self._client, given.feature)
         if cls is not None:
             from paxos_ray.durable.code.migrations import Given
             from paxos_ray.durable.deploy.deploying import Wanted, deploy
@@ -233,7 +229,6 @@ class IslandActors(IslandObjects):
         needs_class = args or kwargs or migrate or adopt_environment or source is not None
         if needs_class or env_file is not None or passed.keys() - DEFAULT_KEEP_S.keys():
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
-        feature_level.require(self._client, Feature.DURABLE_ACTORS)
         try:
             about(self._client, name, fresh=True)
         except UnknownObject:

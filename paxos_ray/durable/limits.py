@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from math import inf
-from typing import Final, NamedTuple, Self, cast
+from typing import Final, NamedTuple, Self
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.machines.actors.calls import Change, Store, change_of
@@ -18,10 +17,9 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     Bounds,
     bounds_in,
 )
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, integer, seconds, text
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
+from paxos_ray.wire.errors import InvalidArgument
 
 _MAX_NAME_LENGTH: Final = 80
 _MAX_BOUND: Final = 1 << 60
@@ -133,20 +131,8 @@ class GivenLimits(NamedTuple):
         bounds = {check_name(name): _plain(name, limit) for name, limit in limits.items()}
         return cls(_plain_max_runs(max_runs), bounds)
 
-    @property
-    def feature(self) -> int:
-        """The feature level that the island needs for these limits."""
-        values = [self.max_runs, *self.limits.values()]
-        is_wide = any(type(each) is tuple and len(each) > len(Bounds._fields) for each in values)
-        return Feature.ADMISSION if is_wide else Feature.LIMITS
-
     def operation(self, client: Client, group: str, is_declared: bool) -> Change[None]:
-        """See `LimitMethods.set_limits`. Raises `TimedOut`."""
-        try:
-            feature_level.require(client, Feature.ADMISSION)
-        except UpgradeNeeded:
-            max_runs = cast("int | None", self.max_runs)  # the caller has required `feature`
-            return change_of(group, Store.set_limits, max_runs, self.limits, is_declared)
+        """See `LimitMethods.set_bounds`."""
         return change_of(group, Store.set_bounds, self.max_runs, self.limits, is_declared)
 
 

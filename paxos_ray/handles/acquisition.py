@@ -96,10 +96,9 @@ class RequestSpec(Generic[T]):
         """The call that releases a grant whose caller had given up."""
         return self.give_back
 
-    def choose_calls(self) -> Steps[tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]]:
+    def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]:
         """The call that makes the request; and, if a grant after a wait must be confirmed, the call
         that does so and otherwise works as `cancel`."""
-        yield from ()
         return self.ask, None
 
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
@@ -148,7 +147,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
     tried = False
     try:
         while True:
-            request, confirm = yield from spec.choose_calls()
+            request, confirm = spec.calls()
             response = yield from send(request, *spec.arguments((yield from has_time())))
             note_wait(response)
             answer, status = yield from _final_status(spec, response, confirm)

@@ -12,7 +12,6 @@ from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines import FIRST, Operation
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, native, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument
@@ -97,8 +96,7 @@ class SetValue(CounterMethod[int]):
     def remote(self, new: int) -> Response[int]:
         """Set the counter to `new`, whatever its value is. The response has the old value.
 
-        Raises `InvalidArgument`, `Overloaded`, and `UpgradeNeeded` if some citizens run a release
-        before 0.3.
+        Raises `InvalidArgument`, `Overloaded`.
         """
         return self._remote((new,), {})
 
@@ -110,9 +108,6 @@ class SetValue(CounterMethod[int]):
         """Set the counter to `new`, as `remote` does. Wait for the result, at most `timeout_s`
         seconds."""
         return self._wait((new,), {}, timeout_s)
-
-    def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        return super()._operation(args, kwargs)[0], Feature.COUNTER_SET
 
 
 class Value(CounterMethod[int]):

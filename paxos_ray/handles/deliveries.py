@@ -16,7 +16,6 @@ from paxos_ray.handles.standard import StandardCall
 from paxos_ray.handles.steps import Steps, ask
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.machines.errors import NotHeld, format_error
-from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.machines.values.reprs import escaped
@@ -55,25 +54,17 @@ class TakeRequest(RequestSpec[Taken[V]]):
 
     @property
     def undo(self) -> StandardCall[Any, Any] | None:
-        """See `Waiting.undo`. Nobody has worked on the item."""
-        queue = self.handle
-        undo: StandardCall[Any, Any] = (
-            queue.untake if queue.client.level >= Feature.QUEUE_UNTAKE else queue.release
-        )
+        """See `RequestSpec.undo`. Nobody has worked on the item."""
+        undo: StandardCall[Any, Any] = self.handle.untake
         return undo
 
-    def choose_calls(self) -> Steps[tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]]:
-        """See `Waiting.choose_calls`."""
-        queue = self.handle
-        if queue.client.level == FIRST:  # a new client learns the level from its first answer
-            yield from ask(queue.limit)
-        if queue.client.level < Feature.QUEUE_CONFIRM:
-            return self.ask, None
-        return queue._claim, queue._confirm  # noqa: SLF001
+    def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]:
+        """See `RequestSpec.calls`."""
+        return self.handle._claim, self.handle._confirm  # noqa: SLF001 - part of the handle
 
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
-        """See `Waiting.accept`. An item that is not valid for the handle's type becomes dead: so it
-        neither blocks the queue nor is lost."""
+        """See `RequestSpec.accept`. An item that is not valid for the handle's type becomes dead:
+        so it neither blocks the queue nor is lost."""
         id, stored, *rest = status.payload
         try:
             return RequestStatus("held", (id, self._decode(stored), *rest))
@@ -87,7 +78,7 @@ class TakeRequest(RequestSpec[Taken[V]]):
         return None
 
     def value(self, answer: tuple[Any, ...], payload: Any) -> Taken[V]:
-        """See `Waiting.value`."""
+        """See `RequestSpec.value`."""
         return Taken(answer[1], *payload)
 
 
@@ -127,8 +118,6 @@ class Taking(Holding[Taken[V]]):
     def ending(self, number: int, error: BaseException | None) -> tuple[Any, ...]:
         """See `Holding.ending`."""
         queue, block = self._queue, self._blocks.pop(number)
-        if queue.client.level < Feature.QUEUE_JOBS:
-            return super().ending(number, error)
         if block.refused_answer is not None and not block.settled:
             return queue.bury, number, block.refused_answer
         if error is None:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar, overload
 
 from paxos_ray import handles
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import Backlog
 from paxos_ray.client.live_iterator import limit_of
@@ -17,7 +16,6 @@ from paxos_ray.core.position import Position
 from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.log_stream import AHEAD_BYTES, Stream
 from paxos_ray.handles.upgrade_rules import UpgradeRules
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
 
@@ -129,7 +127,7 @@ class IslandObjects:
         state. If the object has this class already, nothing happens. Raises `AlreadyDeployed` if
         another program upgrades the object to other code at the same time; `UnknownObject`,
         `WrongKind`, `InvalidClass`, `InvalidArgument`, `InvalidArguments`, `CannotSnapshot`,
-        `ClassNeeded`, `UpgradeNeeded`. Warns as `deploy` does, and checks `migrate`, too.
+        `ClassNeeded`. Warns as `deploy` does, and checks `migrate`, too.
 
         Rare cases:
 
@@ -201,9 +199,8 @@ class IslandObjects:
         hurries to do so, which slows calls down, and does the same while the state is about to
         reach the quota.
 
-        Raises `InvalidArgument`, `TimedOut`, `OutcomeUnknown`, `UpgradeNeeded`."""
+        Raises `InvalidArgument`, `TimedOut`, `OutcomeUnknown`."""
         limit, timeout_s = check_quota_bytes(quota_bytes), seconds("timeout_s", timeout_s)
-        feature_level.require(self._client, Feature.QUOTA, timeout_s)
         self._client.write((REGISTRY, "set_quota", (limit,))).result(timeout_s)
 
     @overload

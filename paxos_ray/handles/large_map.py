@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.large_values import CallDeadline, fetch, is_stored, send
@@ -16,7 +15,6 @@ from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
 from paxos_ray.machines.errors import InvalidArguments, format_error
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
@@ -88,14 +86,13 @@ class LargeMap:
         by its value.
 
         When this returns, more than half of the voters have the value. Do not change it meanwhile.
-        Raises `InvalidArguments` if it cannot be pickled, `StorageError` if too few voters have
-        room for it, and `UpgradeNeeded`."""
+        Raises `InvalidArguments` if it cannot be pickled, and `StorageError` if too few voters
+        have room for it."""
         deadline = CallDeadline(f"putting {key!r}", limit_of(timeout_s))
         if ttl_ms is not None:  # before the value is sent
             ttl_ms = Map.machine.changes["put"].duration("ttl_ms", ttl_ms)
         map_key, value_stores = self._map_key(key), self._client.link.value_stores
         value, packed = self._pack(key, value, deadline)
-        feature_level.require(self._client, Feature.LARGE_VALUES, deadline.left_s)
         try:
             self._send(packed, deadline)
         except StorageError as error:

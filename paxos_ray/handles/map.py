@@ -10,7 +10,6 @@ from paxos_ray.handles.map_methods import Get, MapIncrement, Transaction
 from paxos_ray.handles.scan import scan_pages
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.map import Map as Machine
-from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
@@ -59,10 +58,7 @@ class Map(StandardObject, Generic[V]):
         """Iterate over `(key, value, version)` of the keys that begin with `prefix`, however large
         the map is. It reads one page at a time, and waits at most `timeout_s` seconds for each; so
         the pages may show the map at different moments. In a coroutine, use `page`."""
-        return scan_pages(
-            lambda cursor: self.page(prefix, cursor, timeout_s=timeout_s),
-            lambda cursor: self.prefix(prefix, PAGE_ENTRIES, cursor, timeout_s=timeout_s),
-        )
+        return scan_pages(lambda cursor: self.page(prefix, cursor, timeout_s=timeout_s))
 
     def local_copy(self, *, timeout_s: Duration = 30.0) -> LocalCopy[V]:
         """A copy of the map in this process, which is kept up to date in the background and is read

@@ -131,9 +131,7 @@ class Transaction(ChangeMethod[P, R]):
             if isinstance(method, MachineMethod) and method is not self
         }
 
-    def arguments(
-        self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[Any, bool]:
+    def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """See `MachineMethod.arguments`. Also raises `TooLarge`."""
         args = self.in_order(args, kwargs)
         # A long transaction would delay all other calls, and all other checks take long for it.
@@ -146,9 +144,9 @@ class Transaction(ChangeMethod[P, R]):
                     f"branch (Limits.transaction_calls), not {len(part):,}: split it into several"
                 )
         branches = (_convert_parts(branch, self._with_whole_ms) for branch in args[1:])
-        arguments, extended = super().arguments(client, (*args[:1], *branches), {})
+        arguments = super().arguments(client, (*args[:1], *branches), {})
         Machine.plan(*arguments)
-        return arguments, extended
+        return arguments
 
     def encode(self, value_type: ValueType, args: tuple[Any, ...]) -> PlainCall:
         """See `MachineMethod.encode`."""

@@ -20,7 +20,6 @@ from paxos_ray.machines.actors.calls import (
     level_of,
     query_of,
 )
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import (
     REGISTRY,
     Operation,
@@ -117,7 +116,6 @@ class Messages:
 
     def _read(self, query: Query[T], timeout_s: Duration = TIMEOUT_S) -> T:
         limit_s = limit_of(timeout_s)
-        feature_level.require(self._client, Feature.DURABLE_ACTORS, limit_s)
         answer: T = self._client.read(self._with_own_kind(query), limit_s).result(limit_s)
         return answer
 

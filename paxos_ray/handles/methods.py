@@ -28,9 +28,9 @@ from paxos_ray.handles.idempotency import (
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Message, Send, send_from_replicated, sending_context
 from paxos_ray.handles.step_grants import FOLLOWED_METHODS, note_call
-from paxos_ray.machines import FIRST, Operation
+from paxos_ray.machines import Operation
 from paxos_ray.machines.context import Context, current_context
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import REGISTRY, unqualified
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
@@ -152,7 +152,7 @@ class Method(Identified, Generic[T]):
         """Sends the call as a message: `jobs.offer.send(job)`. See `Send`."""
         context = current_context.get()
         if type(context) is Context and context.level < Feature.DURABLE_ACTORS:
-            # The type that citizens of earlier releases raise for the same entry.
+            # An old log is being replayed, and its entry must fail as it did then.
             raise AttributeError("send needs a newer paxos_ray than some citizens run")
         return Send(self._send_message)
 
@@ -297,12 +297,8 @@ class Method(Identified, Generic[T]):
             )
         # The pickle of a replicated method's arguments may differ between citizens.
         size = result_size((args, kwargs)) if type(context) is Context else weigh(operation)
-        if context is None:
-            if self._key is None and task_origin.get():
-                self._warn_of_repeat(operation)
-            feature_level.require(
-                self._client, Feature.DURABLE_ACTORS, self.patience_s, is_brief=True
-            )
+        if context is None and self._key is None and task_origin.get():
+            self._warn_of_repeat(operation)
         if (key := self._key_for(operation, args, kwargs)) is not None:
             operation = self._with_key(key, operation, args, kwargs)
         if context is None:
@@ -350,14 +346,12 @@ class Method(Identified, Generic[T]):
             args, kwargs = references.resolved(args, kwargs, limit_s)
         operation, level = self._operation(args, kwargs)
         if (key := self._key_for(operation, args, kwargs)) is not None:
-            level = max(level, Feature.IDEMPOTENCY_KEYS)
+            operation = self._with_key(key, operation, args, kwargs)
         elif repeats or task_origin.get():
             self._warn_of_repeat(operation)
-        if level > FIRST:
+        if level > OLDEST_SERVED:
             patience_s = self.patience_s if limit_s is None else limit_s
             feature_level.require(self._client, level, patience_s, is_brief=True)
-        if key is not None:  # its digest depends on the island's level, which is known now
-            operation = self._with_key(key, operation, args, kwargs)
         return operation
 
     async def _submit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[T]:
@@ -370,15 +364,12 @@ class Method(Identified, Generic[T]):
                 args, kwargs = await references.resolved_async(args, kwargs, limit_s)
             except ArgumentFailed as failed:
                 return Response.failed(failed.error)
-        if self._key is not None:  # its digest depends on the island's level
-            await feature_level.require_async(self._client, Feature.IDEMPOTENCY_KEYS)
         operation, level = self._operation(args, kwargs)
         if (key := self._key_for(operation, args, kwargs)) is not None:
             operation = self._with_key(key, operation, args, kwargs)
-            level = max(level, Feature.IDEMPOTENCY_KEYS)
         elif repeats or task_origin.get():
             self._warn_of_repeat(operation)
-        if level > FIRST:
+        if level > OLDEST_SERVED:
             await feature_level.require_async(self._client, level)
         return await self._send_async(operation)
 

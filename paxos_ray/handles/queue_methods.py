@@ -26,7 +26,6 @@ from paxos_ray.handles.standard import (
 from paxos_ray.handles.typed import Convert, DecodedResponse, UnreadableValue, convert_values
 from paxos_ray.machines import Context, Operation
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.queue import KEPT_FROM
 from paxos_ray.machines.standard.queue_items import TAKEN
 from paxos_ray.wire.errors import InvalidArgument
@@ -157,16 +156,13 @@ class CancelMethod(QueueChange[P, R]):
                 f"cancel: {args[0]} is the number of a request. To delete its item, pass the id in "
                 "`outcome(…)` to `remove`; to give up its result, call collect(…, give_up=True)"
             )
-        client = queue.client
-        # A client without a session has no tickets, and may not know the feature level yet.
-        cannot_check = client.level < Feature.QUEUE_REMOVE and client.session is not None
-        if isinstance(args[0], Ticket) or cannot_check:
+        if isinstance(args[0], Ticket):
             return operation
         return _encode_operation(queue, self._checking_cancel, args)
 
 
 class RequestMethod(QueueChange[P, R]):
-    """`Queue.request`. Without `keep_ms`, it makes the call that older citizens know, too."""
+    """`Queue.request`. Without `keep_ms`, the request belongs to the caller's session."""
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
         super().__set_name__(owner, name)

@@ -69,7 +69,7 @@ def check_message(
         patience_s = 0.0
     try:
         recipient = read(_limit_s(patience_s))
-    except PaxosError:  # it is not deployed yet, or the island is away, or of an earlier release
+    except PaxosError:  # it is not deployed yet, or the island is away
         recipient = None
     _check_with(client, key, recipient, call)
 

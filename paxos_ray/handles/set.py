@@ -8,17 +8,11 @@ from typing import Any, Generic
 
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.scan import scan_pages
-from paxos_ray.handles.standard import ChangeMethod, P, QueryMethod, R, StandardObject
-from paxos_ray.machines.level import Feature
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
 from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
-
-
-class _PageQuery(QueryMethod[P, R]):
-    def level_of(self, arguments: tuple[Any, ...]) -> int:
-        return Feature.BYTE_PAGES if len(arguments) > 2 else self.since  # `limit_bytes` came later
 
 
 class Set(StandardObject, Generic[V]):
@@ -39,13 +33,12 @@ class Set(StandardObject, Generic[V]):
     contains = QueryMethod(Machine[V].contains)
     size = QueryMethod(Machine[V].size)
     members = QueryMethod(Machine[V].members)
-    page = _PageQuery(Machine[V].page)
+    page = QueryMethod(Machine[V].page)
 
     def scan(self, *, timeout_s: Duration | None = None) -> Iterator[V]:
         """Iterate over all values, as `Map.scan` does over entries."""
         return scan_pages(
-            lambda cursor: self.page(PAGE_ENTRIES, cursor or 0, PAGE_BYTES, timeout_s=timeout_s),
-            lambda cursor: self.page(PAGE_ENTRIES, cursor or 0, timeout_s=timeout_s),
+            lambda cursor: self.page(PAGE_ENTRIES, cursor or 0, PAGE_BYTES, timeout_s=timeout_s)
         )
 
     def _encode_key(self, key: Any) -> Any:

@@ -32,10 +32,9 @@ from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
 from paxos_ray.handles.watch import Watchable
-from paxos_ray.machines import FIRST, Context, Operation, Standard
+from paxos_ray.machines import Context, Operation, Standard
 from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import qualified
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.argument_kinds import V
@@ -167,17 +166,10 @@ class MachineMethod(Generic[P, R]):
     def __repr__(self) -> str:
         return f"{self.wire_name}{self.__signature__}"
 
-    def arguments(
-        self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[Any, bool]:
-        """Check and copy the arguments of a call by `client`. Returns the arguments to send, and
-        whether they contain values that need `Feature.EXTENDED_VALUES`. Raises
-        `InvalidArguments`."""
-        return self._spec.accept(self.in_order(args, kwargs))
-
-    def level_of(self, arguments: tuple[Any, ...]) -> int:
-        """The feature level that a call with these arguments needs, whatever their values."""
-        return self.since
+    def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Check and copy the arguments of a call by `client`. Raises `InvalidArguments`."""
+        arguments, _ = self._spec.accept(self.in_order(args, kwargs))
+        return arguments
 
     def encode(self, value_type: ValueType, args: tuple[Any, ...]) -> PlainCall:
         """The call that a handle with `of` makes for these arguments. Raises `InvalidArguments`."""
@@ -273,7 +265,7 @@ class StandardCall(Method[R], Generic[P, R]):
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         method = self._machine_method
         try:
-            arguments, extended = method.arguments(self._client, args, kwargs)
+            arguments = method.arguments(self._client, args, kwargs)
         except InvalidArguments as error:
             if in_replicated_method():  # not every citizen has a link there
                 raise
@@ -289,8 +281,7 @@ class StandardCall(Method[R], Generic[P, R]):
             raise InvalidArguments(
                 f"{error}; {place} is an ObjectRef: {references.advice}"
             ) from None
-        level = Feature.EXTENDED_VALUES if extended else FIRST
-        return (self._object, self._method, arguments), max(level, method.level_of(arguments))
+        return (self._object, self._method, arguments), method.since
 
 
 class _TypedCall(StandardCall[P, R]):

@@ -13,7 +13,6 @@ from paxos_ray.durable.host.permits import CALLED_S, START_S, Permits
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.runs import blocked
-from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import encode_clock
 from tests.durable import gated_jobs
 from tests.durable.gated_jobs import gated, note, starts, use
@@ -274,19 +273,10 @@ def test_a_limit_of_an_earlier_release_gets_the_new_fields():
     assert pickle.loads(pickle.dumps(limit)) == Limit(at_once=2, per_minute=500)
 
 
-def test_stops_and_new_bounds_need_a_known_limit_and_their_feature_level(island, monkeypatch):
+def test_a_stop_needs_a_known_limit(island):
     jobs = deploy(island, "model", Limit(at_once=1))
     with pytest.raises(paxos_ray.InvalidArgument, match="no limit 'modle', but 'max_runs', 'mod"):
         jobs.stop_admission("modle")
-    monkeypatch.setattr(Feature, "ADMISSION", LEVEL + 1)
-    monkeypatch.setattr(Store.changes["stop_admission"], "since", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        jobs.stop_admission()
-    for limit in (Limit(rate=1, period_s=1), Limit(each_tenant=Limit(at_once=1))):
-        with pytest.raises(paxos_ray.UpgradeNeeded):
-            deploy(island, "model", limit)
-    deploy(island, "model", Limit(rate=1, period_s=60))
-    deploy(island, "max_runs", Limit(at_once=1))
 
 
 def test_a_run_that_is_admitted_on_a_full_island_waits_for_room(island):

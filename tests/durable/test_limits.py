@@ -9,7 +9,6 @@ import paxos_ray
 from paxos_ray import Limit, LimitStatus, context
 from paxos_ray.durable.host.runs import Runs
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, RESUME_RUN
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable.gated_jobs import Job, gated, note, start_gated, starts, use
 from tests.support.soon import until
 
@@ -166,14 +165,6 @@ def test_bad_limits_change_nothing(island, jobs, options):
 def test_bad_bounds_are_refused(bounds):
     with pytest.raises(paxos_ray.InvalidArgument, match=next(iter(bounds))):
         Limit(**bounds)
-
-
-def test_limits_need_their_feature_level(island, monkeypatch):
-    monkeypatch.setattr(Feature, "LIMITS", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        island.actors("jobs", Job, max_runs=1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        island.actors("jobs", Job)["a"].perform(abs, 1, limit="model")
 
 
 def test_runs_beyond_max_runs_are_queued_however_they_start(island):

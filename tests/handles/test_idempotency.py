@@ -16,12 +16,10 @@ from paxos_ray import (
     InvalidArguments,
     OutcomeUnknown,
     OutOfRange,
-    UpgradeNeeded,
     testing,
 )
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS
 from paxos_ray.machines.errors import IdempotencyConflict
-from paxos_ray.machines.level import Feature
 
 LIMIT_S = 60.0
 
@@ -226,19 +224,6 @@ def test_queries_and_arguments_that_cannot_be_compared_are_refused(
     with pytest.raises(InvalidArguments, match="cannot be compared"):
         keyed(till.sell)({}.keys())
     assert till.total() == 0
-
-
-def test_an_island_with_older_citizens_gets_no_call_with_a_key(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", Feature.IDEMPOTENCY_KEYS - 1)
-    with testing.island() as island:
-        sold = island.counter("sold")
-        with pytest.raises(UpgradeNeeded):
-            keyed(sold.increment)()
-        with pytest.raises(UpgradeNeeded):
-            asyncio.run(keyed(sold.increment).submit())
-        assert sold.increment() == 1
 
 
 @pytest.mark.slow

@@ -22,12 +22,10 @@ from paxos_ray import (
     Overloaded,
     Queue,
     TimedOut,
-    UpgradeNeeded,
     testing,
 )
 from paxos_ray.handles.deliveries import MAX_PAUSE_MS, pause_ms
 from paxos_ray.handles.typed import UnreadableValue
-from paxos_ray.testing.local import server
 from tests.support.soon import until
 
 LIMIT_S = 60.0
@@ -348,24 +346,3 @@ def test_a_job_that_is_not_of_the_type_is_dead_and_others_go_on(
     assert isinstance(value, UnreadableValue)
     jobs.revive()
     assert plain.take().value == value.stored == {"id": "seven"}
-
-
-# -- during an upgrade ------------------------------------------------------------------------
-
-
-def test_with_older_citizens_only_the_new_calls_are_refused(
-    monkeypatch: pytest.MonkeyPatch, threads: ThreadPoolExecutor
-) -> None:
-    monkeypatch.setattr(server, "LEVEL", 8)
-    with testing.island() as island:
-        jobs = island.queue("jobs")
-        taken = threads.submit(jobs.take, timeout_s=LIMIT_S)
-        until(jobs.waiters)
-        number = jobs.request("job", keep_ms=None)
-        jobs.answer(taken.result(), 7)
-        assert jobs.result(number) == 7
-        assert jobs.cancel(int(jobs.ask()[1] or 0)) == "cancelled"
-        with pytest.raises(UpgradeNeeded):
-            jobs.remove(1)
-        with pytest.raises(UpgradeNeeded):
-            jobs.request("job", keep_ms=1)

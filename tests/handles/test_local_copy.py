@@ -8,7 +8,6 @@ from collections.abc import Iterator
 import pytest
 
 from paxos_ray import IslandShutDown, Limits, TimedOut, WrongKind, gather, testing
-from paxos_ray.machines.level import Feature
 from tests.support.soon import SOON_S, until
 
 
@@ -128,12 +127,7 @@ def test_a_copy_follows_a_new_map_of_the_same_name(shop: testing.LocalIsland) ->
         assert copy.revision == 1
 
 
-@pytest.mark.parametrize("has_pages", [True, False])
-def test_a_map_that_is_larger_than_one_answer(
-    has_pages: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if not has_pages:
-        monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", Feature.BYTE_PAGES - 1)
+def test_a_map_that_is_larger_than_one_answer() -> None:
     values = {f"{n:04}": f"{n:04}" * 250 for n in range(2_000)}
     with testing.island(limits=Limits(answer_bytes=1 << 20)) as island:
         stored = island.map("m")

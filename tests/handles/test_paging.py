@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray import InvalidArguments, UpgradeNeeded, testing
-from paxos_ray.machines.level import Feature
+from paxos_ray import InvalidArguments, testing
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES
 
 VALUES = [bytes([n]) * size for n, size in enumerate([10, 9_000, 9_000, 50_000, 10, 10])]
@@ -39,9 +38,7 @@ def test_a_page_of_a_set_ends_at_its_size() -> None:
         assert values.page(1, 4, 20_000) == (VALUES[4:5], 5)
 
 
-@pytest.mark.parametrize("level", [Feature.BYTE_PAGES - 1, Feature.BYTE_PAGES])
-def test_a_scan_reads_page_after_page(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", level)
+def test_a_scan_reads_page_after_page() -> None:
     with testing.island() as island:
         by_key, members = island.map("m", of=bytes), island.set("s", of=bytes)
         for n, value in enumerate(LARGE):
@@ -51,9 +48,4 @@ def test_a_scan_reads_page_after_page(level: int, monkeypatch: pytest.MonkeyPatc
         assert [next(scan) for scan in scans] == [LARGE[0], LARGE[0]]
         by_key.delete("4")
         members.remove(LARGE[4])
-        # Pages that are limited by count have held all values.
-        rest = LARGE[1:4] if level == Feature.BYTE_PAGES else LARGE[1:]
-        assert [list(scan) for scan in scans] == [rest, rest]
-        if level < Feature.BYTE_PAGES:
-            with pytest.raises(UpgradeNeeded):
-                members.page(limit_bytes=1)
+        assert [list(scan) for scan in scans] == [LARGE[1:4], LARGE[1:4]]

@@ -13,8 +13,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pytest
 
-from paxos_ray import InvalidArguments, Island, UpgradeNeeded, attach, launch
-from paxos_ray.machines import FIRST
+from paxos_ray import InvalidArguments, Island, attach, launch
 
 pytestmark = pytest.mark.slow
 
@@ -97,23 +96,6 @@ def test_what_is_no_value_is_named_by_its_place(island: Island) -> None:
     ):
         with pytest.raises(InvalidArguments, match=says):
             orders.put("x", wrong)
-    assert orders.revision() == before
-
-
-def test_dates_are_not_sent_to_an_island_that_does_not_support_them(
-    island: Island, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    orders = island.map("orders")
-    client = orders.client
-    before, process_answer = orders.revision(), client._process_answer
-    monkeypatch.setattr(
-        client,
-        "_process_answer",
-        lambda call, answer: process_answer(call, answer._replace(level=FIRST)),
-    )
-    monkeypatch.setattr(client, "level", FIRST)
-    with pytest.raises(UpgradeNeeded, match="needs a newer paxos_ray"):
-        orders.put("y", TOKYO)
     assert orders.revision() == before
 
 

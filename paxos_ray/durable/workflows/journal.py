@@ -198,10 +198,6 @@ class OutputRow(NamedTuple):
 
 def version_at(level: int) -> int:
     """The version of a new journal, on an island of this feature level."""
-    if level < Feature.JOURNALS_2:
-        return Version.FIRST
-    if level < Feature.JOURNALS_3:
-        return 2
     return VERSION if level >= Feature.JOURNALS_4 else 3
 
 

@@ -20,7 +20,6 @@ from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 
 _MAX_LISTED: Final = 20
@@ -91,7 +90,7 @@ async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:
 
 async def _calls(run: _FailedRun, history: History, steps: Iterable[str]) -> list[str]:
     """The calls that keep their keys when these steps run again."""
-    if run.version >= Version.HOLDERS and run.waiter.client.level >= Feature.NEW_KEYS:
+    if run.version >= Version.HOLDERS:
         retained = await run.retained_keys((step, history.redone[step]) for step in steps)
     else:  # only the journal knows any keys, and also has those of calls that have failed
         kept = {entry.name: entry.kept_keys for entry in run.entries if entry.kept_keys}
@@ -105,8 +104,6 @@ async def _calls(run: _FailedRun, history: History, steps: Iterable[str]) -> lis
 
 async def _work_of_children(run: _FailedRun, from_step: str) -> list[str]:
     """What the failed children have done, except those that new keys replace or have replaced."""
-    if run.waiter.client.level < max(Feature.NEW_KEYS, Feature.RETRIED_CHILDREN):
-        return []
     family = await read_family(run.waiter.reader(run.name.group), run.name.key, run.name.id)
     failed = [child for child in family.children if child.status.state == FAILED]
     if not failed:

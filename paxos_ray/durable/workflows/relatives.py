@@ -56,7 +56,7 @@ async def read_family(ask: AsyncStoreReader, key: str, id: str, most: int = maxs
         most -= PAGE_ENTRIES
     parent = None if page.parent is None else _relative(*page.parent)
     family = Family(parent, children, page.total, page.cursor)
-    with suppress(UnknownMethod):  # from a citizen of release 0.13 or earlier
+    with suppress(UnknownMethod):  # from a citizen of release 0.13
         (fields,) = await ask(Store.run_dependencies, [(key, id)])
         family = family._replace(dependencies=RunDependencies(*fields))
     return family

@@ -201,7 +201,7 @@ class Run(Identified, Generic[R]):
 
     def parent(self) -> Run[Any] | None:
         """The run that has started this one. None if no run has, or if that one was deleted or has
-        expired. Raises `UpgradeNeeded`."""
+        expired."""
         parent = self._family(most=1).parent
         return None if parent is None else self._handle_of(parent)
 
@@ -212,7 +212,7 @@ class Run(Identified, Generic[R]):
 
     def children(self) -> list[Run[Any]]:
         """The runs that this one has started on its island, and that still exist: by the names of
-        their groups, and then in the order in which they arrived. Raises `UpgradeNeeded`.
+        their groups, and then in the order in which they arrived.
 
         A child is a run that a `start`, a call or a message of the method or of its steps has
         created. That excludes a run whose id existed already, and whatever a timer, a Ray task, a
@@ -285,7 +285,7 @@ class Run(Identified, Generic[R]):
         """Raise `asyncio.CancelledError` in the method, once, and cancel the steps that it waits
         for. It may then take further steps, which begin when those have ended. With `force`, the
         run ends without its method, which is the only way for a paused one. Returns False if it has
-        ended already, and does not wait for its end. Raises `WrongRunState`, `UpgradeNeeded`.
+        ended already, and does not wait for its end. Raises `WrongRunState`.
 
         While the method waits for a step with `undo=True`, a cancellation without `force` is put
         off. It has no effect if the method then ends without waiting for anything else.
@@ -344,7 +344,7 @@ class Run(Identified, Generic[R]):
 
         It returns the version of the code that the run takes. That is None if a run that may move
         has to wait, as for another run of its actor, or for more than 10 s, and if a paused run is
-        not pinned. The status has it later. It is also None below feature level 17.
+        not pinned. The status has it later.
 
         In an `on_failure` handler of the run's actor, the retry is a message that leaves with the
         commit, and always keeps the version. It returns None, and has no effect unless the run is
@@ -369,7 +369,7 @@ class Run(Identified, Generic[R]):
         With the name or the id of a step as `from_step`, a failed run goes back to that step: it
         runs again, and so does all that the method did after its outcome. Steps that had completed
         get new `call_id`s, and messages are sent again. The method gets its signals again. Raises
-        `InvalidArgument` unless exactly one step fits; `UpgradeNeeded`.
+        `InvalidArgument` unless exactly one step fits.
 
         A step that had failed or was cancelled may have made some of its calls. Only you know
         whether the method has undone them, so say that with `new_keys`:
@@ -402,7 +402,7 @@ class Run(Identified, Generic[R]):
         """Let the run finish on the code that it last ran with, as if its workflow were `pinned`,
         and return that version. A paused run then goes on. The pin lasts until the run continues as
         new, or is moved or retried to the current code. Raises `WrongRunState` if the run is queued
-        or has ended; `UpgradeNeeded`."""
+        or has ended."""
         return finish(self._blocking.pin())
 
     async def pin_async(self) -> int:
@@ -411,8 +411,8 @@ class Run(Identified, Generic[R]):
 
     def restart_step(self, name: str, *, timeout_s: Duration = TIMEOUT_S) -> bool:
         """Cancel the running attempt at the step with this `name` or `id`, and begin a new one at
-        once. Returns False if no such step is running. Raises `InvalidArgument` if several are;
-        `TimedOut`, `UpgradeNeeded`.
+        once. Returns False if no such step is running. Raises `InvalidArgument` if several are,
+        and `TimedOut`.
 
         A restart does not use up any of the step's `attempts`, and the method does not notice it. A
         thread cannot be interrupted, so it may still finish its work beside the new attempt. A

@@ -17,7 +17,7 @@ from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checke
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.checks import native, text
 from paxos_ray.wire.errors import InvalidArgument
@@ -76,7 +76,7 @@ def level_for(wanted: RunFilter) -> int:
     """The feature level that `read_page` needs for this filter."""
     if wanted.id or wanted.has_end:
         return Feature.SEARCH_BY_END
-    return Feature.WORKFLOWS if wanted.has_only_states else Feature.RUN_SEARCH
+    return OLDEST_SERVED
 
 
 async def read_page(
@@ -85,7 +85,7 @@ async def read_page(
     """The first `most` matching runs with numbers below `before`; fewer if `max_queries` do not
     find them all."""
     most = min(most, PAGE_ENTRIES)
-    if wanted.has_only_states:  # citizens of earlier releases can list these, too
+    if wanted.has_only_states:
         runs = await read_statuses(ask, list(wanted.states), before, most)
         return RunsPage(runs, runs[-1].number if len(runs) == most else 0)
     runs = []

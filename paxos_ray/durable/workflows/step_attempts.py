@@ -12,7 +12,7 @@ from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.machines.actors.schema.holders import STEP
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.step_rows import CLEAR, END, RESET, SAVE, StepOrder
-from paxos_ray.machines.level import FIRST, Feature
+from paxos_ray.machines.level import OLDEST_SERVED, Feature
 
 
 class StepAttempts:
@@ -22,7 +22,7 @@ class StepAttempts:
     def __init__(self, undos: UndoSteps) -> None:
         self._undos = undos
         self._detached_callees: DetachedCallees | None = None
-        self.level = FIRST
+        self.level = OLDEST_SERVED
         """The island's feature level."""
         self.under_way = 0
         """The number of attempts that have no outcome yet."""
@@ -36,13 +36,11 @@ class StepAttempts:
         self._with_output = history.with_output
         self._with_checkpoint = history.with_checkpoint
         self._ever_detached = history.ever_detached
-        self._may_have_processes = bool(history.ever_detached) or (
-            has_continued and self.level >= Feature.LONG_STEPS
-        )
+        self._may_have_processes = bool(history.ever_detached) or has_continued
 
     def begin(self, step: Step, effects: Effects) -> Attempt:
         """Have the host begin an attempt after the commit."""
-        is_detached = step.options.detached and self.level >= Feature.LONG_STEPS
+        is_detached = step.options.detached
         self._reset_output(step, is_detached, effects)
         step.prepare_call()
         step.begun += 1
@@ -102,7 +100,7 @@ class StepAttempts:
 
     def forget_deaths(self, step: Step, effects: Effects) -> None:
         """A step ends without a result. Its alarm must end, too, even if its run goes on."""
-        if step.key in self._ever_detached and self.level >= Feature.STEP_DEATHS:
+        if step.key in self._ever_detached:
             effects.order(StepOrder(END, step.tag))
 
     def let_go(self, step: Step, has_keys: bool, effects: Effects) -> None:

@@ -6,7 +6,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.actors.runs import families
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.families import (
     WAYS,
@@ -220,19 +219,6 @@ def test_bad_input_changes_nothing(island, parents):
         with pytest.raises(paxos_ray.UnknownRun):
             ask()
     assert states(island, root) == ["waiting"]
-
-
-def test_an_earlier_level_has_no_families(island, parents, children, monkeypatch):
-    monkeypatch.setattr(Feature, "FAMILIES", LEVEL + 1)
-    root = parents["a"].bear.start(
-        (children["b"], "bear"), "step calls", (parents["c"], "wait"), "send"
-    )
-    until(lambda: len(parents.runs()) == 2)
-    for ask in (root.parent, root.children, lambda: root.cancel(children=True)):
-        with pytest.raises(paxos_ray.UpgradeNeeded):
-            ask()
-    stores = island._server._replica._objects.messages.stores.values()
-    assert not any("families" in store.snapshot() for store in stores)
 
 
 def test_children_that_wait_for_max_runs_are_cancelled(island, parents):

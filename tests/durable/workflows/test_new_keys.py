@@ -8,7 +8,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.actors.runs.records import ActorRuns
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.durable.shops import SHOP
@@ -145,11 +144,9 @@ def test_only_the_runs_that_the_method_starts_again_are_new(island, shops, start
     assert caplog.text.count("2 starts of runs of 'shops' by the method") == 1
 
 
-def test_an_earlier_level_warns_and_refuses_new_keys(start, caplog, monkeypatch):
-    monkeypatch.setattr(Feature, "NEW_KEYS", LEVEL + 1)
+def test_the_first_journals_also_tell_which_calls_are_kept(start, caplog, monkeypatch):
+    monkeypatch.setattr("paxos_ray.durable.workflows.journal.version_at", lambda _: 1)
     run = fail(start, ORDER.format(options=""))
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        run.retry(from_step="reserve", new_keys=True)
     run.retry(from_step="reserve")
     assert "1 call of 'reserved' by the step reserve" in caplog.text
 

@@ -18,7 +18,6 @@ from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.machines.actors.methods import run_methods
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import RESET_ENDING
-from paxos_ray.machines.actors.store import ActorStore
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
 
@@ -186,13 +185,6 @@ def test_a_page_of_runs_is_one_read(jobs, monkeypatch):
     monkeypatch.setattr(Blocking, "read", lambda *args: queries.append(args) or read(*args))
     assert all(each.latest_output for each in jobs.runs())
     assert len(queries) == 1
-
-
-def test_citizens_of_an_earlier_release_give_a_status_without_output(jobs, monkeypatch):
-    run = ended(jobs["a"].emit.start(1))
-    for name in ("run_with_output", "runs_with_output", "run_with_version", "runs_with_versions"):
-        monkeypatch.delitem(ActorStore._queries, f"actors.{name}")
-    assert (latest(jobs, run), run.status().outputs) == ([None] * 3, 1)
 
 
 def test_statuses_and_steps_that_an_earlier_release_has_pickled_get_the_new_fields(jobs):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.durable.workflows import journal
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.durable.snapshots import restore
@@ -240,13 +240,9 @@ except asyncio.CancelledError: await options(run.result)
 def test_a_run_from_before_the_upgrade_keeps_its_attempts_but_its_retry_reaches_the_child(
     island, start, monkeypatch
 ):
-    for feature in ("JOURNALS_3", "RETRIED_CHILDREN"):
-        monkeypatch.setattr(Feature, feature, LEVEL + 1)
+    monkeypatch.setattr(journal, "version_at", lambda _: 2)
     run = failed(island, start(family(WAITS[0], attempts=2)))
-    run.retry()
-    failed(island, run)
     assert outside.notes == ["pay"]
-    monkeypatch.setattr(Feature, "RETRIED_CHILDREN", LEVEL)
     run.retry()
     failed(island, run)
     assert outside.notes == ["pay"] * 2

@@ -108,16 +108,12 @@ def test_a_run_that_waits_for_max_runs_is_found_as_queued(island):
     assert keys(refunds.runs(method="request")) == ["bob", "ann"]
 
 
-def test_only_filters_beyond_the_state_need_the_feature_level(agents, monkeypatch):
+def test_only_filters_by_id_or_end_need_the_feature_level(agents, monkeypatch):
     monkeypatch.setattr(Feature, "SEARCH_BY_END", LEVEL + 1)
     assert agents.runs(method="answer") == []
     for name in ("id", "ended_since", "ended_until"):
         with pytest.raises(paxos_ray.UpgradeNeeded):
             agents.runs(**{name: "2026-01-31"})
-    monkeypatch.setattr(Feature, "RUN_SEARCH", LEVEL + 1)
-    assert agents.runs("failed") == []
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        agents.runs(method="answer")
 
 
 def test_a_filter_that_cannot_be_read_is_refused(agents):
