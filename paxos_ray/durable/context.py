@@ -38,12 +38,11 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     UnknownMethod,
 )
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
-from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
+from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
@@ -282,14 +281,12 @@ class ActorContext(CallingContext):
         waits. A plain method that raises is tried again, like any message.
 
         Raises `InvalidArgument` for a wrong expression or zone, and for an expression that never
-        matches; `UpgradeNeeded`; and the errors of `after`."""
+        matches, and the errors of `after`."""
         self._check_open()
         cron = Cron.of(expression, zone)
         # A host whose clock is behind must not set the time for which it runs again.
         after = max(self.now, self.scheduled_time or _EPOCH)
         time_ms = cron.next_ms((after - _EPOCH) // timedelta(milliseconds=1))
-        if self._group.level() < Feature.CRON:
-            raise UpgradeNeeded("cron needs a newer paxos_ray: renew the island")
         return self._set_timer(name, AT, time_ms, 0, method, args, cron.pack())
 
     def cancel(self, name: str) -> None:

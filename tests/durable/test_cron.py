@@ -15,7 +15,6 @@ from paxos_ray import ActorContext, context, query, step, workflow
 from paxos_ray.cli.commands.actor_output import inspection_lines
 from paxos_ray.durable.data import cron
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.machines.actors.runs import timer_runs
 from paxos_ray.machines.operations import encode_clock
 from paxos_ray.testing import UnheardError
@@ -343,7 +342,7 @@ def test_a_node_without_time_zones_only_delays_it(island, jobs, monkeypatch):
     assert hours(jobs) == [(1, 1), (2, 3), (4, 4)]
 
 
-def test_a_refused_schedule_changes_nothing(island, jobs, monkeypatch):
+def test_a_refused_schedule_changes_nothing(island, jobs):
     for arguments, error in (
         (("0 0 30 2 *", "record"), paxos_ray.InvalidArgument),
         ((HOURLY, "missing"), paxos_ray.UnknownMethod),
@@ -351,9 +350,6 @@ def test_a_refused_schedule_changes_nothing(island, jobs, monkeypatch):
     ):
         with pytest.raises(error):
             jobs["a"].begin(*arguments)
-    monkeypatch.setattr(Runner, "level", lambda _: 15)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        jobs["a"].begin(HOURLY, "record")
     assert (jobs.status().actors, jobs.status().timers) == (0, 0)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
@@ -26,12 +25,9 @@ from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.run_rows import ENDED, FAILED, STATES, RunState
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, seconds
 from paxos_ray.process_changes import Hold
 from paxos_ray.wire.errors import InvalidArgument
-
-log = logging.getLogger("paxos_ray")
 
 REPLAY_TIMEOUT_S: Final = 60.0
 """How long one replay may take, by default."""
@@ -123,8 +119,7 @@ def check_runs(
 
     The arguments of all timers, schedules and waiting messages, and of the runs that wait for their
     actors, are loaded and compared with the new signatures. A timer may have a call that does not
-    fit if a migration cancels or replaces it. Below feature level 17, timers and delayed messages
-    cannot be read, and a warning says so.
+    fit if a migration cancels or replaces it.
 
     If one replay takes more than `timeout_s` seconds, this raises `TimedOut` with the run and the
     line. That thread cannot be stopped, and runs on. The default is a minute, or the group's
@@ -192,11 +187,8 @@ class _Checker:
         return result
 
     def _check_calls(self) -> None:
-        has_timers = self._dry_runs.client.level >= Feature.STORED_CALLS
-        if not has_timers:
-            log.warning("timers, schedules and delayed messages are not checked: renew the island")
         timers = set()
-        for call in stored_calls(self._ask, has_timers):
+        for call in stored_calls(self._ask):
             error = self._dry_runs.error_of(call)
             if not error or (call.key, call.timer) in timers:
                 continue

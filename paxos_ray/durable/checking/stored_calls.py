@@ -27,9 +27,9 @@ class StoredCall(NamedTuple):
     signal: str | None = None
 
 
-def stored_calls(ask: StoreReader, with_timers: bool) -> Iterator[StoredCall]:
+def stored_calls(ask: StoreReader) -> Iterator[StoredCall]:
     """`ask` sends a query to the store. A timer becomes a message, so the timers come first."""
-    for calls in (_timers(ask) if with_timers else (), _messages(ask)):
+    for calls in (_timers(ask), _messages(ask)):
         for call in calls:
             if call.method == SIGNAL_RUN:
                 name, payload = pickle.loads(call.payload)

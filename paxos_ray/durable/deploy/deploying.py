@@ -320,7 +320,7 @@ def _describe(
     choice = CodeChoice(client, name, current, cls, *arguments, is_for_program)
     with AtHome(client):
         code, files = described = choice.describe(checked_source(wanted.source))
-    _require_features(client, cls, code, wanted.settings)
+    _require_features(client, cls)
     if files is not None:
         warn_of_loops(name, cls)
         if wanted.variables is not None:
@@ -360,18 +360,8 @@ def _with_class_options(ray_options: Any, class_options: Mapping[str, Any]) -> A
     return ray_options
 
 
-def _require_features(client: Client, cls: type, code: Code, settings: Mapping[str, Any]) -> None:
-    """Raises `UpgradeNeeded` if the island's feature level is too low for this deployment."""
-    if code["concurrent"] or "drain_s" in settings or "turn_timeout_s" in settings:
-        feature_level.require(client, Feature.LONG_TURNS)
-    if code["workflows"]:
-        feature_level.require(client, Feature.WORKFLOWS)
-    if _has_pinned_workflows(cls):
-        feature_level.require(client, Feature.PINNED_RUNS)
-    if any(name in settings for name in _RETENTION):
-        feature_level.require(client, Feature.RETENTION)
-    if "on_failure" in code:
-        feature_level.require(client, Feature.FAILURE_HANDLERS)
+def _require_features(client: Client, cls: type) -> None:
+    """Raises `UpgradeNeeded` if the island's feature level is too low for this class."""
     if any(map(is_live, deployment.functions_of(cls).values())):
         feature_level.require(client, Feature.LIVE_QUERIES)
 
@@ -524,8 +514,7 @@ def _with_stored_version(client: Client, current: Deployment, wanted: Wanted, co
 
 
 def read_group(client: Client, name: str) -> Group | None:
-    """The group called `name`, if there is one. Raises `UpgradeNeeded`."""
-    feature_level.require(client, Feature.DURABLE_ACTORS)
+    """The group called `name`, if there is one."""
     try:
         fields: dict[str, Any] = dict(
             call_store(client, query_of(name, Store.deployment, []), TIMEOUT_S)

@@ -67,9 +67,8 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import InvalidArguments, NestedCall, TooLarge, format_error
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import turn_imports
-from paxos_ray.wire.errors import PaxosError, UpgradeNeeded
+from paxos_ray.wire.errors import PaxosError
 
 MAX_CONTINUATIONS: Final = 100
 """A cancellation waits through this many continuations of a method that never waits. Then the run
@@ -369,7 +368,7 @@ class Activations:
             outcome = outcome._replace(run=loaded.trace.note(outcome.run))
         if unreadable and outcome.run:
             outcome = outcome._replace(run=outcome.run._replace(unreadable=unreadable))
-        has_signals = loaded.execution.inbox.total and self._runner.level() >= Feature.JOURNALS_2
+        has_signals = loaded.execution.inbox.total > 0
         return self._with_unread(turn, loaded.execution, outcome) if has_signals else outcome
 
     def _with_unread(self, turn: Turn, execution: Execution, outcome: Outcome) -> Outcome:
@@ -450,10 +449,8 @@ class Activations:
         return outcome._replace(run=update)
 
     def _continued(self, turn: Turn, loaded: LoadedRun, order: ContinueAsNew) -> Outcome:
-        """Store the actor, and begin another journal. Raises `TooLarge`, `UpgradeNeeded`."""
+        """Store the actor, and begin another journal. Raises `TooLarge`."""
         execution = loaded.execution
-        if self._runner.level() < Feature.JOURNALS_2:
-            raise UpgradeNeeded("continue_as_new needs a newer paxos_ray: renew the island")
         arguments = self._payload_for(turn, order.arguments, is_call=True)
         if loaded.trace is not None:
             arguments = with_header(arguments, loaded.trace.origin)
@@ -529,7 +526,7 @@ def _error_of(main: asyncio.Task[Any] | None) -> BaseException | None:
 def _unreadable(loaded: LoadedRun, messages: Sequence[Turn]) -> dict[Turn, str]:
     """The signals that the code of a run cannot load, with their errors."""
     errors = {}
-    for message in messages if loaded.execution.attempts.level >= Feature.PINNED_RUNS else ():
+    for message in messages:
         entry = message.delivery.entry
         if entry is not None and entry.kind == journal.SIGNAL and (why := _refusal(loaded, entry)):
             error = InvalidArguments(f"the run {message.message_id!r} {why}")

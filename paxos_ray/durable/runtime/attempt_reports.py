@@ -87,8 +87,7 @@ class AttemptReports:
         """The next report to an island of this feature `level`, or a query if there is nothing to
         report."""
         self._has_progress = False
-        is_drain_new = self._attempt.drain_ms is not None and not self._is_drain_noted
-        if is_drain_new and level >= Feature.DRAINED_STEPS:
+        if self._attempt.drain_ms is not None and not self._is_drain_noted:
             self._is_drain_noted = True
             return change_of(self._group, Store.note_drain, self._name, self._claimant)
         if not self._ready_entries and (note := self._next_note(level)) is not None:

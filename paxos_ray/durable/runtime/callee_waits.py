@@ -18,7 +18,7 @@ from paxos_ray.durable.data.protocol import BARRIER
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
-from paxos_ray.machines.errors import UnknownMethod, UnknownObject, UnknownRun
+from paxos_ray.machines.errors import UnknownObject, UnknownRun
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
 
@@ -76,7 +76,7 @@ async def _end_of(client: Client, wait: object, callee: Callee) -> Exception | N
             response = Response[None](CALL_BYTES)
             ActorCaller.of(client, callee.group).add(Call(callee.key, BARRIER, b"", response))
             await response
-    except (UnknownRun, UnknownObject, UnknownMethod):  # the last is from an earlier release
+    except (UnknownRun, UnknownObject):
         pass
     except Exception as error:  # noqa: BLE001 - it is raised in the other task
         return error

@@ -43,7 +43,7 @@ from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import PaxosError
 
-_STEP_FIELDS: Final = "is_new", "failures", "restarts", "redone", "seed", "holds"
+_STEP_FIELDS: Final = "is_new", "is_cleanup", "failures", "restarts", "redone", "seed", "holds"
 _RETRY_DELAY_S: Final = 1.0
 _MAX_IMPORT_DELAY_S: Final = 300.0  # each attempt takes a process, and entries of the journal
 
@@ -145,8 +145,6 @@ class DetachedSteps:
                 f"be pickled: {format_error(error)}. Create connections and locks in the function"
             ) from None
         fields = {name: getattr(step, name) for name in _STEP_FIELDS}
-        if step.is_cleanup:  # a process of an earlier release does not know this field
-            fields["is_cleanup"] = True
         name = name_of(attempt)
         deployment = runner.deployment
         if step.variables.get(import_guard):

@@ -69,5 +69,5 @@ class Hints:
                 self._unanswered.add(host)
 
     def _on_answer(self, host: str, _result: None, _error: Exception | None) -> None:
-        """Errors do not matter. The hosts of earlier releases lack the method."""
+        """An error does not matter, since the next round repeats the hint."""
         self._unanswered.discard(host)

@@ -16,7 +16,6 @@ from paxos_ray.durable.runtime.process_waits import targets_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.level import Feature
 
 INTERVAL_S: Final = 10.0
 """The pause between two rounds."""
@@ -51,10 +50,9 @@ class OwnLimits:
         """Keep `stall` up to date, until this is cancelled."""
         while True:
             await asyncio.sleep(INTERVAL_S)
-            if self._client.level >= Feature.QUEUED_ACTORS:
-                with suppress(Exception):  # the island or a host is away
-                    async with asyncio.timeout(activity.STALL_S + INTERVAL_S):
-                        await self._check()
+            with suppress(Exception):  # the island or a host is away
+                async with asyncio.timeout(activity.STALL_S + INTERVAL_S):
+                    await self._check()
 
     async def _check(self) -> None:
         """If a limit is stuck, so are all its steps. So it is enough to look at the oldest."""

@@ -79,7 +79,7 @@ async def report_waits(client: Client, group: str, attempt: Attempt) -> None:
         is_wanted = False
         targets = targets_of(attempt)
         if targets or reported:
-            with suppress(Exception):  # the host is away, or of an earlier release
+            with suppress(Exception):  # the host is away
                 is_wanted = await hosts.ask(actor, "note_waits", tuple(name), plain(targets))
                 reported = targets
             if not is_wanted:

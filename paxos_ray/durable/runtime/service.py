@@ -55,7 +55,6 @@ from paxos_ray.machines.actors.schema.rows import named
 from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_live, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import spawn
@@ -424,7 +423,7 @@ class HostService:
                     self._name, partial(ask_island, self._client), self.awaited_keys
                 )
 
-        may_wait = self.host.turns.runs.steps.running and self._client.level >= Feature.LIMITS
+        may_wait = self.host.turns.runs.steps.running
         if may_wait and (self._admitting is None or self._admitting.done()):
             self._admitting = spawn(admit())
 

@@ -71,7 +71,6 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.changed_classes import receiver
-from paxos_ray.wire.errors import UpgradeNeeded
 
 SIGNAL_WAIT_S: Final = 5.0
 """How long a program has to end, after a signal has killed the subprocess of one of its steps."""
@@ -146,9 +145,6 @@ class StepRunner:
 
     def _run(self, attempt: Attempt) -> Entry | None:
         self._enter(attempt)
-        if attempt.step.options.detached and not attempt.is_detached:
-            refusal = UpgradeNeeded("a detached step needs a newer paxos_ray: renew the island")
-            return error_entry(attempt.step, refusal, is_final=True)
         try:
             if attempt.span is not None:
                 attempt.span.enter()
@@ -383,8 +379,7 @@ class StepRunner:
             entry = entry._replace(due_ms=self._runner.now_ms() + attempt.retry_after_ms)
         if len(entry.payload) > MESSAGE_BYTES:  # the method gets only its text
             entry = entry._replace(payload=b"")
-        # Hosts of earlier releases ignore the mark, so their replays would take another path.
-        if cause is not None and entry.kind == ERROR and self._runner.level() >= Feature.LONG_STEPS:
+        if cause is not None and entry.kind == ERROR:
             entry = entry._replace(payload=entry.payload + TASK_MARK)
         return entry
 

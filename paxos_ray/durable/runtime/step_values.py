@@ -8,7 +8,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.calling import large_values
@@ -23,7 +22,6 @@ from paxos_ray.durable.workflows.stored import Stored
 from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema.holders import holder_of_run
 from paxos_ray.machines.errors import OperationFailed, TurnCancelled, format_error
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import Reduce, pack
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.database_rows import is_model
@@ -39,12 +37,8 @@ class StepValues:
 
     def call_of(self, attempt: Attempt) -> Callable[[], Any]:
         """The attempt's call, with values in place of `Stored` arguments. It blocks, unless the
-        step is a Ray task. Raises `ValueLost`, `UpgradeNeeded`, `TurnCancelled`."""
-        step = attempt.step
-        call = step.call
-        if step.options.by_reference:  # before the work is done
-            require = partial(feature_level.require, self._client, Feature.RUN_VALUES)
-            large_values.with_patience(require)
+        step is a Ray task. Raises `ValueLost`, `TurnCancelled`."""
+        call = attempt.step.call
         if type(call) is not partial:
             return call
         if Stored not in map(type, (*call.args, *call.keywords.values())):

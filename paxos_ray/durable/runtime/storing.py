@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import ActorCollections
@@ -21,7 +20,6 @@ from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
 from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, island_full
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 
 CACHE_SHARE: Final = 4
@@ -103,7 +101,7 @@ class StateWriter:
         before: list[ItemChanges] | None,
     ) -> Outcome:
         """The outcome of a turn. For a query, `before` is the result of `before_query`. Raises
-        `CannotSnapshot`, `QueryWrites`, `TooLarge`, `IslandFull`, `UpgradeNeeded`."""
+        `CannotSnapshot`, `QueryWrites`, `TooLarge`, `IslandFull`."""
         with instance.collections:
             state, changes = self._pack(instance, is_query=before is not None)
             if before is not None:
@@ -172,8 +170,6 @@ class StateWriter:
         state: bytes,
         changes: list[ItemChanges],
     ) -> Outcome:
-        if instance.collections.known:
-            feature_level.require(self._client, Feature.ACTOR_ITEMS)
         self._limit.check(instance.object, len(state), len(turn.actor.state or b""))
         version = self._class.generation
         # No item is newer than its actor's state: rule "old code reads old states".

@@ -6,7 +6,6 @@ from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.holders import holder_of_run
-from paxos_ray.machines.level import Feature
 
 
 class ContextOfRun(ActorContext):
@@ -34,7 +33,7 @@ class ContextOfRun(ActorContext):
 
     def _parent_on(self, island: str) -> Parent | None:
         """See `CallingContext._parent_on`."""
-        if self._group.level() < Feature.FAMILIES or island != self._group.island.name:
+        if island != self._group.island.name:
             return None
         return Parent(self._group.name, self._invocation.actor_key, self.run_id, self._is_cleanup)
 

@@ -23,7 +23,7 @@ from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.workflow_contexts.step_calls import MAX_KEYS, CallingStep
+from paxos_ray.durable.workflow_contexts.step_calls import MAX_KEYS, StepCalls
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,
     KEEP,
@@ -44,11 +44,10 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.released_names import keep_names
-from paxos_ray.wire.errors import ProcessForked, UpgradeNeeded
+from paxos_ray.wire.errors import ProcessForked
 
 MAX_CHECKPOINT_BYTES: Final = 1 << 20
 
@@ -101,7 +100,7 @@ class _Room(NamedTuple):
         return self.attempt.has_noticed
 
 
-class StepContext(CallingStep):
+class StepContext(StepCalls):
     """The context of a step. Its `call_id` is the same in all attempts, and after a crash. It has
     no timers, and its messages leave at once."""
 
@@ -239,8 +238,7 @@ class StepContext(CallingStep):
         attempt = self._attempt
         is_first_read = self._checkpoint is None
         if self._checkpoint is None:
-            has_none = attempt.number == 1 or self._group.level() < Feature.LONG_STEPS
-            self._checkpoint = b"" if has_none else self._read_checkpoint()
+            self._checkpoint = b"" if attempt.number == 1 else self._read_checkpoint()
         if not self._checkpoint:
             return None
         payload, generation, calls, outputs = _Checkpoint(*pickle.loads(self._checkpoint)[:4])
@@ -270,7 +268,7 @@ class StepContext(CallingStep):
         Keep the class itself for as long as an open run may use it.
 
         Raises `TurnCancelled` if the step `is_cancelled`; `InvalidArguments`, `TooLarge`,
-        `UpgradeNeeded`, `ProcessForked`."""
+        `ProcessForked`."""
         self._check_process()
         packed = self._pack_checkpoint(value)
         if threading.current_thread() is not threading.main_thread():
@@ -311,8 +309,6 @@ class StepContext(CallingStep):
             self._checkpoint = packed
 
     def _pack_checkpoint(self, value: Any) -> bytes:
-        if self._group.level() < Feature.LONG_STEPS:
-            raise UpgradeNeeded("a checkpoint needs a newer paxos_ray: renew the island")
         code = self._group.code
         try:
             payload = code.pack_value(value)

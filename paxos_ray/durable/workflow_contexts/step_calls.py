@@ -8,6 +8,7 @@ from typing import Any, Final
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
+from paxos_ray.durable.calling.context_base import CallingStep
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
@@ -31,7 +32,6 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
-from paxos_ray.machines.level import Feature
 
 MAX_KEYS: Final = 10_000
 """The most idempotency keys of one attempt at a step. All calls of an island share their room."""
@@ -40,7 +40,7 @@ MAX_KEYS: Final = 10_000
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 
 
-class CallingStep(ContextOfRun):
+class StepCalls(ContextOfRun, CallingStep):
     """The part of `StepContext` that concerns the calls of one attempt."""
 
     __slots__ = ("_attempt", "_queries")
@@ -98,8 +98,6 @@ class CallingStep(ContextOfRun):
         parent = self._parent_on(island)
         attempt = self._attempt
         if parent is None or attempt.is_over:
-            return None
-        if self._group.level() < Feature.RETRIED_CHILDREN:
             return None
         with self._lock:
             if attempt.failed_children is None:
@@ -160,7 +158,7 @@ class CallingStep(ContextOfRun):
     def _task_origin(self, island: str) -> TaskOrigin | None:
         """For a Ray task that gets a handle of this island; None if there is nothing to check."""
         is_task = self._attempt.step.target.is_remote and island == self._group.island.name
-        if self._group.level() < Feature.TASK_ORIGINS or not (is_task or self._is_repeat):
+        if not (is_task or self._is_repeat):
             return None
         actor = (self._group.name, self._invocation.actor_key) if is_task else None
         return TaskOrigin(self._attempt.method, actor, self._is_repeat)

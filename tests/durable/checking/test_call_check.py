@@ -6,7 +6,6 @@ import pytest
 
 from paxos_ray import check_runs
 from paxos_ray.machines.actors.methods import inspection_methods
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.checking.programs import no_effects
 from tests.durable.runs import reaches
@@ -107,10 +106,3 @@ def test_a_queued_retry_is_checked_by_its_first_arguments(island, program, sourc
     run.retry()
     check = check_runs(shops, program(source).Shop)
     assert (len(check.problems), check.calls) == (problems, [])
-
-
-def test_an_older_island_has_its_messages_checked(shops, program, monkeypatch, caplog):
-    monkeypatch.setattr(Feature, "STORED_CALLS", LEVEL + 1)
-    check = check_runs(shops, program(REQUIRED).Shop)
-    assert (listed(check), len(check.problems)) == ([("busy", "remind", "")], 1)
-    assert "timers, schedules and delayed messages are not checked" in caplog.text

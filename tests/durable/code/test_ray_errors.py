@@ -9,8 +9,6 @@ import pytest
 from ray.exceptions import RayTaskError
 
 from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
-from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.exceptions import pack_raised, raised_here
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
@@ -53,7 +51,7 @@ def test_both_classes_match_also_in_a_replay(island, start):
 
 def test_an_error_that_was_recorded_before_an_upgrade_is_replayed_as_it_was(island, start):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Runner, "level", lambda _: Feature.JOURNALS_2)
+        patch.setattr("paxos_ray.durable.runtime.step_runner.TASK_MARK", b"")  # as before 0.11
         run = start(CATCHING)
         reaches(run, "waiting")
     island.kill_hosts()

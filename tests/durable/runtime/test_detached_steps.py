@@ -1,6 +1,7 @@
 """Detached steps and checkpoints, on the test island."""
 
 import asyncio
+import pickle
 import sys
 import threading
 from contextlib import suppress
@@ -10,6 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import context, step, testing, workflow
+from paxos_ray.durable.runtime.detached import AttemptProcess
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.schema.keys import encode_key
 from tests.durable.runtime.trainings import (
@@ -24,7 +26,7 @@ from tests.durable.runtime.trainings import (
     steps_of,
     train,
 )
-from tests.support.soon import until
+from tests.support.soon import SOON_S, until
 
 detached = step.options(detached=True)
 
@@ -105,6 +107,35 @@ def test_a_detached_step_outlives_hosts_and_deployments(local, jobs):
     assert (starts(local), states(run)) == (1, ["completed"])
     assert [item.value for item in run.follow()] == [0, 1, 2]
     assert nothing_is_left(local)
+
+
+def test_the_outcome_from_a_process_of_release_0_11_is_accepted(local, jobs, monkeypatch):
+    """Such a process can outlast any number of upgrades. These are the calls that it sends."""
+    has_claimed = threading.Event()
+    may_finish = threading.Event()
+
+    def run_as_released(process, owns_process=False):
+        client = process._client
+        name = tuple(process._job.name)
+        client.write(("jobs", "actors.claim_attempt", (name, "old", "node", 1))).result(SOON_S)
+        has_claimed.set()
+        assert may_finish.wait(SOON_S)
+        record, _, _, _ = client.read(("jobs", "actors.attempt", (name,))).result(SOON_S)
+        assert "old" in record
+        entry = "result", process._job.step, pickle.dumps("trained"), 0, "", 0, 0, 0
+        entry += (), (), (), (), (), False, 0, (), False, (), False
+        outcome = pickle.dumps((entry, [], True, False, 0), 5)
+        client.write(("jobs", "actors.report_attempt", (name, "old", 1, [], b"", outcome)))
+
+    monkeypatch.setattr(AttemptProcess, "run", run_as_released)
+    run = start(jobs, train, 3)
+    assert has_claimed.wait(SOON_S)
+    for _ in range(2):
+        local.kill_hosts()
+        local.actors("jobs", Job)
+    may_finish.set()
+    assert run.result(SOON_S) == "trained"
+    assert [len(each.attempts) for each in run.steps()] == [1]
 
 
 def test_an_outcome_waits_for_the_next_host(local, jobs):
