@@ -26,6 +26,7 @@ from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import home, home_client
 from paxos_ray.client.interfaces import Caller, Link, ProcessEnded
 from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
+from paxos_ray.client.level_gate import LevelGate
 from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
 from paxos_ray.client.response import Response
@@ -41,7 +42,7 @@ from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.errors import Malformed
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     InvalidArgument,
@@ -71,7 +72,8 @@ _NO_QUERIES = seal([])
 
 
 class Client:
-    """Sends operations and queries; see `write` and `read`."""
+    """Sends operations and queries; see `write` and `read`. An island on Ray may be of another
+    release, so its client gets `refuse_older`, see `LevelGate`."""
 
     is_in_host = False
     """Whether hosts of durable actors use it. In a host's own process, this is set on the class."""
@@ -80,7 +82,7 @@ class Client:
     """A test island sets this, to be called in the context of each sender. It gets the group, key,
     method and payload of an actor's call; the group, key and id of a new run; or None."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: Link, refuse_older: Callable[[], None] | None = None) -> None:
         self.island = link.island
         self.link = link
         self.limits = Limits()
@@ -115,7 +117,7 @@ class Client:
         self.is_frozen = False
         """See `freeze`."""
         self._next_epoch = 0  # the first government after the next recovery
-        self._level_asked_for: ClientSession | None = None  # see `can_end_session`
+        self._gate = refuse_older and LevelGate(refuse_older, self.close, self._dispatch)
         self._collected_for: ClientSession | None = None  # see `_end_with_task`
         self._task_reference: weakref.ref[Client] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -136,9 +138,9 @@ class Client:
         own = home.get()
         if own is not None and own.island == self.island:
             return home_client, ()
-        # Stored pickles and digests must stay as they are, and earlier releases cannot read it.
+        # Stored pickles and digests must stay as they are, so they never name a step.
         is_passed_by_step = own is None and current_step.get() is not None
-        return self.link.pickled(is_for_step=is_passed_by_step and self.level >= Feature.JOURNALS_2)
+        return self.link.pickled(is_for_step=is_passed_by_step)
 
     @property
     def coordinator(self) -> Any:
@@ -334,12 +336,8 @@ class Client:
 
     @property
     def can_end_session(self) -> bool:
-        """Whether the island can end sessions on request. If the last known feature level is too
-        low, this asks again, once for each session, and the result may be true a moment later."""
-        if self.level < Feature.CLOSE_SESSION and self.session is not self._level_asked_for:
-            self._level_asked_for = self.session
-            self.locate(lambda answer: None, lambda error: None)
-        return self.level >= Feature.CLOSE_SESSION
+        """Whether the island can end sessions on request."""
+        return True
 
     @property
     def calling(self) -> bool:
@@ -358,9 +356,9 @@ class Client:
 
     def end_session(self) -> Future[Any] | None:
         """End the session, which releases all that it holds. Returns a future; None if there is no
-        session, or the island's feature level is too low, so that the session has to expire."""
+        session."""
         session = self.session
-        if session is None or self.level < Feature.CLOSE_SESSION:
+        if session is None:
             return None
         future: Future[Any] = self.link.relay.write.remote(encode_close(session.name)).future()
         return future
@@ -433,7 +431,7 @@ class Client:
         if self._closed is not None:
             self._end(self._closed)
             return
-        if self.is_frozen:
+        if self.is_frozen or (self._gate is not None and self._gate.is_asking):
             return
         calls, queries = self._calls, self._queries
         while queries:
@@ -503,7 +501,10 @@ class Client:
             self._on_answer(repetition, relay, sealed, None)
 
     def _process_answer(self, call: LeaderCall, answer: ClientAnswer | SessionOpened) -> None:
-        """Process an answer. Raises the errors of decoding it; the calls are then unchanged."""
+        """Process an answer. Raises the errors of decoding it, and `TimedOut` if it must not be
+        used; the calls are then unchanged."""
+        if self.level < OLDEST_SERVED and self._gate and not self._gate.admits(answer.level):
+            raise TimedOut(f"island {self.island!r} has not raised its feature level yet")
         self.answered_at = time.monotonic()
         self.replica_reads.saw(answer.position)
         if answer.level > self.level:
@@ -530,8 +531,7 @@ class Client:
 
     def _close_session(self, session: ClientSession) -> None:
         """Have the island end a session that is no longer used. If that fails, it expires."""
-        if self.level >= Feature.CLOSE_SESSION:
-            self.link.relay.ask("write", (encode_close(session.name),), lambda *_: None)
+        self.link.relay.ask("write", (encode_close(session.name),), lambda *_: None)
 
     def interrupt(self, error: NoQuorum) -> None:
         """Make all waiting callers raise `error`. Calls that were sent continue."""
@@ -550,7 +550,7 @@ class Client:
         if self._task_reference() is not None and self._collected_for is not session:
             self._collected_for = session
             gc.collect()  # handles may be in reference cycles
-        if self._task_reference() is not None or self.writing or not self.can_end_session:
+        if self._task_reference() is not None or self.writing:
             return
         abandoned = self._calls.leave_session()  # the next write opens another
         if abandoned is not None:

@@ -1,4 +1,6 @@
-"""Holds back calls that need a newer feature level than all citizens have."""
+"""Holds back calls that need a newer feature level than all citizens have.
+
+Only levels above `OLDEST_SERVED` need that: a client uses no island below it, see `level_gate`."""
 
 from __future__ import annotations
 
@@ -10,19 +12,10 @@ from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.machines.classes.running_method import refuse_nested_call
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.messages import ClientAnswer
-
-_NEEDED_FOR: dict[int, str] = {
-    Feature.EXTENDED_VALUES: "a date, time, timedelta, decimal or UUID as a value",
-    Feature.UPGRADES: "upgrading an object",
-    Feature.COLLECTIONS: "this method",
-    Feature.LARGE_VALUES: "a large map",
-    Feature.DURABLE_ACTORS: "a durable actor or a message",
-    Feature.ERASURE: "erasing an actor, or a live query,",
-}
-"""The feature that needs each level, as errors name it."""
 
 ANSWER_TIMEOUT_S = 10.0
 """How long the island may take to say its feature level, in seconds."""
@@ -58,8 +51,8 @@ def require(
             raise
         hint = ". In a coroutine, `await method.submit(…)` waits for that" if is_in_loop else ""
         raise TimedOut(
-            f"it is not known yet whether all citizens support {_needed_for(level)}; the call was "
-            f"not made{hint}"
+            f"it is not known yet whether all citizens support this call; the call was not "
+            f"made{hint}"
         ) from None
 
 
@@ -71,8 +64,19 @@ async def require_async(client: Client, level: int) -> None:
         await result_of_async(checked)
 
 
+def await_served(client: Client, deadline: Deadline) -> None:
+    """Wait until the island has the level `OLDEST_SERVED`. If an old release has stored it, its
+    coordinator raises the level only when all citizens run. Raises `UpgradeNeeded` if they are too
+    old, and `TimedOut` after the `deadline`."""
+    while True:
+        try:
+            return require(client, OLDEST_SERVED)
+        except TimedOut:
+            if deadline.expired:
+                raise
+
+
 async def _check_level(client: Client, level: int) -> None:
-    feature = _needed_for(level)
     answer: ClientAnswer | None = None
     last_error: Exception = TimedOut("no answer")
     try:
@@ -83,20 +87,18 @@ async def _check_level(client: Client, level: int) -> None:
                 client.locate(response.set_result, response.set_error)
                 try:
                     answer = await response
+                except UpgradeNeeded:  # the island's processes are too old for any call
+                    raise
                 except Exception as error:  # noqa: BLE001 - its coordinator may be restarting
                     last_error = error
                     await asyncio.sleep(_RETRY_DELAY_S)
     except TimeoutError:
         raise TimedOut(
-            f"island {client.island!r} did not say in time whether it supports {feature}: "
+            f"island {client.island!r} did not say in time whether it supports this call: "
             f"{last_error}"
         ) from None
     if client.level < level:
         raise UpgradeNeeded(
-            f"{feature} needs a newer paxos_ray than some citizens of island {client.island!r} "
+            f"this call needs a newer paxos_ray than some citizens of island {client.island!r} "
             "run: install it on every node, then renew the island"
         )
-
-
-def _needed_for(level: int) -> str:
-    return _NEEDED_FOR.get(level, "this call")

@@ -21,9 +21,9 @@ from paxos_ray.embedding.opening import start_citizen
 from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.ray_use import LinkWithRay
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.embedding.succession import end_owner, joined_hosts, write
+from paxos_ray.embedding.succession import end_owner, joined_hosts, raise_level
 from paxos_ray.local.agent_overrides import OverrideWarning
-from paxos_ray.machines import LEVEL, encode_raise
+from paxos_ray.machines import LEVEL
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.database import drop_inherited
@@ -171,8 +171,7 @@ class RunningIsland:
 
     def _take_over(self) -> None:
         server = self.server
-        if server.citizen.state.applied_log.replica.level < LEVEL:
-            write(self.thread, encode_raise(LEVEL, (server.citizen_id,))).result()
+        raise_level(server, LEVEL)
         end_owner(server, self.ownership.predecessor.is_ending, Deadline(None))
         self._has_taken_over = True
         self.note_ending(False)

@@ -15,7 +15,14 @@ from typing import Any
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.local.server import settle
-from paxos_ray.machines import Operation, Replica, encode_batch, encode_close, encode_open
+from paxos_ray.machines import (
+    Operation,
+    Replica,
+    encode_batch,
+    encode_close,
+    encode_open,
+    encode_raise,
+)
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
 from paxos_ray.machines.actors.schema.keys import SLOTS
@@ -50,6 +57,12 @@ def end_owner(server: EmbeddedServer, is_orderly: bool, deadline: Deadline) -> N
     ending = [name for name in sessions if name not in server.command_sessions]
     for closing in [write(thread, encode_close(name)) for name in ending]:
         closing.result(deadline.timeout_s())
+
+
+def raise_level(server: EmbeddedServer, level: int) -> None:
+    """Raise the island's feature level, unless it is that high already."""
+    if server.citizen.state.applied_log.replica.level < level:
+        write(server.thread, encode_raise(level, (server.citizen_id,))).result()
 
 
 def write(thread: CitizenThread, entry: bytes) -> Future[Any]:

@@ -15,7 +15,8 @@ from paxos_ray.embedding.command_server import CommandServer
 from paxos_ray.embedding.opening import start_for_visit
 from paxos_ray.embedding.ownership import Busy, Ownership, is_wanted
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.embedding.succession import end_owner
+from paxos_ray.embedding.succession import end_owner, raise_level
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.inventory import citizen_paths
 from paxos_ray.wire.errors import IslandShutDown, StorageError
@@ -31,8 +32,9 @@ class Visitor:
     """Serves the island `name` to commands, also to that of its own process, until a program wants
     the `directory`. Raises `Busy`, `StorageError`, `NotAdmitted`, `UnknownIsland`.
 
-    It has no hosts, and leaves the feature level alone. Its log time stands still, so nothing
-    becomes due. Unless a command writes, the log gets only the entry of a new government."""
+    It has no hosts. Its log time stands still, so nothing becomes due. Unless a command writes, the
+    log gets only the entry of a new government. The feature level stays, so that the release that
+    has stored the island can still start it, unless that is below `OLDEST_SERVED`."""
 
     def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
         folder.check_before_locking(directory)
@@ -62,6 +64,7 @@ class Visitor:
         self._thread.begin()
         self._server = EmbeddedServer(self._thread, self._thread.started.result())
         try:
+            raise_level(self._server, OLDEST_SERVED)
             commands = CommandServer(self._ownership, self._server, self.leave, self._take_over)
             commands.listen(None)
             if not self._ownership.owner.token:

@@ -1,4 +1,4 @@
-"""Checks of the arguments of `launch`, `scale` and `autoscale`, and the warnings of `launch`."""
+"""The checks of `launch`, `scale`, `autoscale` and `renew`, and the warnings of `launch`."""
 
 from __future__ import annotations
 
@@ -9,19 +9,22 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from paxos_ray.client.client import Client
 from paxos_ray.coordinator.membership import disks, placement
 from paxos_ray.coordinator.membership.nodes import check_size, fitting_nodes
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import run_on_nodes
 from paxos_ray.core.government import Government
-from paxos_ray.island.control import Control, with_grace
+from paxos_ray.island.control import RETRY_DELAY_S, Control, with_grace
 from paxos_ray.island.ray_cluster import TaskFailed, start
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.values.checks import native
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, MEMORY, is_shared
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import make_directory
+from paxos_ray.transport.older_releases import citizens_of, refuse_older_citizens
 from paxos_ray.wire.errors import (
     CannotRecord,
     FewCitizens,
@@ -59,6 +62,18 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
         warnings.warn(text, FewCitizens, stacklevel=3)
     elif (len(nodes) > 1 or settings.label_selector) and not placement.survives_node_loss(voters):
         warnings.warn(_describe_sharing(voters, nodes), SharedNodes, stacklevel=3)
+
+
+def check_releases(client: Client, deadline: Deadline) -> None:
+    """Raise `UpgradeNeeded` if a citizen is too old to run beside those that this release would
+    add, and `TimedOut` if none has said its release by the `deadline`."""
+    while client.level < OLDEST_SERVED:  # from that level on, the island has no such citizen
+        if refuse_older_citizens(client.island, citizens_of(client.link)):
+            return
+        if deadline.expired:
+            raise TimedOut(f"island {client.island!r}: none of its citizens answers")
+        client.check()
+        time.sleep(RETRY_DELAY_S)
 
 
 def _describe_sharing(voters: Sequence[str], nodes: Sequence[Node]) -> str:

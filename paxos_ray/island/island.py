@@ -12,14 +12,12 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control, with_grace
 from paxos_ray.island.events import read_events, tell_coordinator
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
 from paxos_ray.released_names import keep_names
@@ -134,8 +132,7 @@ class Island(IslandActors):
         coordinator also writes those that it notices to the logger `paxos_ray`, each on one line,
         with control characters escaped as in Python.
 
-        Raises `TimedOut`, `IslandShutDown`, `InvalidArgument`, and `UpgradeNeeded` while the
-        coordinator runs release 0.6.0 or an earlier one."""
+        Raises `TimedOut`, `IslandShutDown`, `InvalidArgument`."""
         return read_events(self._control, Deadline(seconds_of(timeout_s)))
 
     def settled(self, timeout_s: Duration = 30.0) -> IslandStatus:
@@ -192,6 +189,7 @@ class Island(IslandActors):
         timeout_s = seconds_of(timeout_s)
         deadline = Deadline(timeout_s)
         current = self._control.progress(deadline)
+        checks.check_releases(self._client, deadline)
         government, settings = current.government, current.settings
         seats = 1 if government is None else len(government.parliament)
         checks.check_shrinking(self.name, citizens, seats, settings)
@@ -220,6 +218,7 @@ class Island(IslandActors):
         deadline = Deadline(seconds_of(timeout_s))
         current = self._control.progress(deadline)
         if autoscale is not None:
+            checks.check_releases(self._client, deadline)
             checks.check_autoscale(autoscale, current.settings)
         self._control.set_target("autoscale", current.target, deadline, autoscale)
 
@@ -238,15 +237,19 @@ class Island(IslandActors):
         turns. Raises `InvalidClass` if a new host cannot start.
         Raises `NotEnoughCitizens` if the island has only one voter, as with one or two citizens;
         `Superseded`, `IslandShutDown`, `ClusterTooSmall`, `InvalidArgument`.
+
+        The citizens must run this release or one of the two before it. Otherwise this changes
+        nothing, and raises `UpgradeNeeded`, which names the other ways to upgrade the island.
         """
         from paxos_ray.coordinator.membership.nodes import check_size
         from paxos_ray.island import checks
         from paxos_ray.island.host_renewal import renew_hosts, restart_starters
-        from paxos_ray.island.relay_renewal import restart_relays
+        from paxos_ray.island.relay_renewal import restart_older_relays, restart_relays
 
         timeout_s = seconds_of(timeout_s)
         deadline = Deadline(timeout_s)
         current = self._control.progress(deadline)
+        checks.check_releases(self._client, deadline)
         government = self.government(timeout_s)
         old_ids = tuple(government.citizens)
         if len(government.parliament) == 1:
@@ -256,6 +259,7 @@ class Island(IslandActors):
             )
         check_size(len(old_ids) + 1, current.settings)
         checks.check_disks(self._control, current.settings, current.target.citizens + 1, deadline)
+        restart_older_relays(self._control, deadline)
 
         def poll(news: int) -> Progress:
             # Repeated each time, because a restarted coordinator has forgotten the request.
@@ -345,10 +349,9 @@ class Island(IslandActors):
         release. Until then, a cancelled run keeps its old state in all listings. Its unfinished
         steps may begin again before the cancellation reaches it.
 
-        Returns whether the island was held. Raises `TimedOut`, `OutcomeUnknown`, `UpgradeNeeded`,
+        Returns whether the island was held. Raises `TimedOut`, `OutcomeUnknown`,
         `IslandShutDown`, `InvalidArgument`."""
         timeout_s = seconds_of(timeout_s)
-        feature_level.require(self._client, Feature.HOLD, timeout_s)
         was_held: bool = self._client.write((REGISTRY, "release", ())).result(timeout_s)
         return was_held
 

@@ -138,7 +138,8 @@ def launch(
     lost its coordinator for good: its citizens may still hold data, which `recover` brings back.
     Raises `InvalidArgument`, `RayNotInitialised`, `ClusterTooSmall`, `CannotRecord`, `TimedOut`;
     for a stored island also `StorageError`, `MissingFiles`, `NotAdmitted`, and `NotEnoughCitizens`
-    if it has more voters than `citizens`. After an error, no processes of a new island are left.
+    if it has more voters than `citizens`; `UpgradeNeeded` if the paxos_ray on the nodes is too old.
+    After an error, no processes of a new island are left.
 
     Warns with `FewCitizens` if the death of one citizen can lose data or stop writes; with
     `SharedNodes` if the cluster has several nodes and the loss of one of them can stop writes; with

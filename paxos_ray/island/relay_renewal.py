@@ -12,8 +12,9 @@ from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, PING_TIMEOUT_S, RETRY_DE
 from paxos_ray.island.progress import summary
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.lookup import holds_name
+from paxos_ray.transport.older_releases import is_older_relay
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.ray_calls import call_ray, named
+from paxos_ray.transport.ray_calls import call_ray, find_named, named
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S
 
@@ -23,6 +24,22 @@ _DEPUTY_RESTART_DELAY_S = DEPUTY_IDLE_TIMEOUT_S + 2.0
 """The time from the coordinator's return until its clients have switched back, and the deputy
 relays nothing any more. If the deputy were killed while it relayed a pulse, the leader would wait
 for the replies until its timeout."""
+
+
+def restart_older_relays(control: Control, deadline: Deadline) -> None:
+    """Let Ray restart the coordinator and its deputy if they are too old to serve new citizens.
+    That is so if the renewal to the citizens' release was interrupted before it reached them.
+
+    They are not told to leave, which the oldest releases do not understand. Raises `TimedOut`."""
+    island, coordinator = control.client.island, control.client.coordinator
+    deputy = find_named(DEPUTY, island)
+    if deputy is not None and is_older_relay(deputy, PING_TIMEOUT_S):
+        if holds_name(island, coordinator):
+            call_ray(ray.kill, deputy, no_restart=False)
+    old_pid = control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S)
+    if is_older_relay(coordinator.actor, ATTEMPT_TIMEOUT_S):
+        call_ray(ray.kill, coordinator.actor, no_restart=False)
+        _await_successor(control, old_pid, deadline)
 
 
 def restart_relays(control: Control, deadline: Deadline) -> None:
@@ -38,8 +55,7 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
         deputy.alive.remote().get(timeout=PING_TIMEOUT_S)
     _restart(coordinator)
     try:
-        while control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
-            time.sleep(RETRY_DELAY_S)
+        _await_successor(control, old_pid, deadline)
     except TimedOut as error:
         raise TimedOut(f"all citizens are renewed, but {error}") from None
     time.sleep(_DEPUTY_RESTART_DELAY_S)
@@ -50,6 +66,12 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
         if holds_name(island, coordinator):
             _restart(Peer(actor, coordinator.credentials))
             _await_voters(control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
+
+
+def _await_successor(control: Control, old_pid: int, deadline: Deadline) -> None:
+    """Wait until another process is the coordinator. Raises `TimedOut`."""
+    while control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
+        time.sleep(RETRY_DELAY_S)
 
 
 def _await_voters(control: Control, deadline: Deadline) -> None:
@@ -63,8 +85,7 @@ def _await_voters(control: Control, deadline: Deadline) -> None:
 
 def _restart(relay: Peer) -> None:
     """Tell the clients to leave this coordinator or deputy, then let Ray restart its process."""
-    # Release 0.2.0 lacks the method, so this call may end it already.
-    with contextlib.suppress(AttributeError, CallFailed):
+    with contextlib.suppress(CallFailed):
         relay.leave.remote().get(timeout=PING_TIMEOUT_S)
         time.sleep(_DRAIN_S)
     call_ray(ray.kill, relay.actor, no_restart=False)

@@ -38,7 +38,6 @@ from paxos_ray.wire.errors import (
     StorageError,
     TimedOut,
     TimersPending,
-    UpgradeNeeded,
     error_line,
 )
 from paxos_ray.wire.large_values import Content
@@ -95,11 +94,10 @@ def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[N
 
 def finish(name: str, first: Member, folder: str, hold: bool | None) -> list[Content]:
     """Give the first citizen the large values in `folder`, and have it store its state. Returns
-    the values that it got. `hold` is as for `restore`. Raises `StorageError`, `UpgradeNeeded`,
-    `TimedOut`."""
+    the values that it got. `hold` is as for `restore`. Raises `StorageError`, `TimedOut`."""
     sent = []
     try:
-        _check_hold(name, first.citizen.testify.remote(None).get(), hold)
+        _warn_of_pending(name, first.citizen.testify.remote(None).get(), hold)
         _, contents, keys = first.citizen.lacking_values.remote(sys.maxsize).get()
         lacking = {
             Content(*fields): own_keys for fields, own_keys in zip(contents, keys, strict=True)
@@ -130,14 +128,9 @@ def _first_ended(name: str, error: CallFailed) -> TimedOut:
     return TimedOut(f"island {name!r}: its first citizen ended: {error_line(error, -1)}")
 
 
-def _check_hold(name: str, holdings: Holdings, hold: bool | None) -> None:
-    """Raise `UpgradeNeeded` if the first citizen has ignored `hold`, and warn of timers and
-    messages if the caller has not decided on it. There is no coordinator yet, and so no host."""
-    if hold and not holdings.is_held:
-        raise UpgradeNeeded(
-            f"hold=True needs paxos_ray 0.8 or later on the nodes, so island {name!r} was not "
-            "restored: install it on every node"
-        )
+def _warn_of_pending(name: str, holdings: Holdings, hold: bool | None) -> None:
+    """Warn of timers and messages if the caller has not decided on `hold`. There is no coordinator
+    yet, and so no host."""
     if hold is None and holdings.pending and not holdings.is_held:
         named = ", ".join(map(repr, holdings.pending[:_MAX_NAMED]))
         more = ", …" if len(holdings.pending) > _MAX_NAMED else ""

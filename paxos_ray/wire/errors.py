@@ -187,7 +187,20 @@ class WrongVersion(NotAdmitted):
 
 class UpgradeNeeded(IslandError, RuntimeError):
     """The call or value needs a newer paxos_ray than some citizens run. It was not sent. Install
-    the newer package on every node, then run `Island.renew` or `paxos-ray renew`."""
+    the newer package on every node, then run `Island.renew` or `paxos-ray renew`.
+
+    If the citizens are too old to run beside this release, all calls raise this error, which names
+    the ways to upgrade them. Afterwards, `attach` to the island again."""
+
+
+def older_citizens_error(island: str, ids: list[str]) -> UpgradeNeeded:
+    """The error for an island in which these citizens are too old to run beside this release."""
+    return UpgradeNeeded(
+        f"island {island!r} has citizens of paxos_ray 0.12 or earlier ({', '.join(sorted(ids))}), "
+        "which cannot run beside this release. Either upgrade it through 0.14: install that on "
+        "every node, and run its `paxos-ray renew`. Or use the island's own release to shut it "
+        "down, if it is stored, or to make a backup; then launch or restore it with this one"
+    )
 
 
 class FewCitizens(UserWarning):

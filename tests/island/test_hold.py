@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import warnings
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 import paxos_ray
 from paxos_ray import IslandHeld, TimersPending, restore, testing
-from paxos_ray.island.restoring import _check_hold
 from paxos_ray.transport.ray_calls import actors_of, names
 from paxos_ray.wire.settings import HOST
 from tests.support.crash import crash
@@ -73,12 +70,6 @@ def test_calls_and_deployments_fail_at_once_but_messages_wait(tmp_path: Path) ->
                 refused()
         assert (list(reminders), reminders.waiting()) == (["ann"], 1)
         assert reminders.inspect("ann").attributes == {"path": str(tmp_path / "mail")}
-
-
-def test_nodes_that_do_not_know_the_hold_refuse_the_restore() -> None:
-    holdings: Any = SimpleNamespace(is_held=False, pending=())
-    with pytest.raises(paxos_ray.UpgradeNeeded, match="on every node"):
-        _check_hold("past", holdings, hold=True)
 
 
 def test_only_a_restored_island_can_be_held() -> None:

@@ -10,7 +10,7 @@ from paxos_ray.client.streams.cursor import Cursor
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
-from paxos_ray.machines.replica.event_buffer import Keys, Prefix, event_size
+from paxos_ray.machines.replica.event_buffer import Keys, event_size
 from paxos_ray.released_names import keep_names
 
 
@@ -60,19 +60,14 @@ class EventBuffer(Cursor[Change]):
         self, since: Position, events: Iterable[tuple[Position, int, Any, Any]], upto: Position
     ) -> None:
         """Add `events`: all events after `since` up to and including `upto`. Those that were added
-        before are skipped. Does nothing if events would be missing in between, or if none are new.
-
-        Events outside the watched prefix are dropped: citizens of an earlier release do not know
-        prefixes, and send all events of the object.
-        """
+        before are skipped. Does nothing if events would be missing in between, or none are new."""
         with self._lock:
             reached = self.reached
             if reached is None or not since <= reached < upto or self.over:
                 return
             self.trusted = True
-            prefix = self.keys if isinstance(self.keys, Prefix) else None
             for position, index, key, event in events:
-                if position > reached and (prefix is None or key in prefix):
+                if position > reached:
                     change = Change(position, index, self.object, key, event)
                     self._append(change, event_size(key, event))
             self.reached = upto

@@ -1,4 +1,4 @@
-"""Watching keys with a prefix: only those are delivered, whatever release the citizen has."""
+"""Watching keys with a prefix: only those are delivered."""
 
 from __future__ import annotations
 
@@ -26,30 +26,25 @@ from paxos_ray.wire.messages import EventRequest
 from tests.client.streams.fake_client import Client, Process, coordinator
 from tests.support.soon import SOON_S
 
-FIELDS = {"of this release": len(EventRequest._fields), "of an earlier release": 4}
-
 
 class Citizen(Process):
-    """A citizen with an event feed. It knows only the first `fields` fields of an
-    `EventRequest`."""
+    """A citizen with an event feed."""
 
-    def __init__(self, fields: int) -> None:
+    def __init__(self) -> None:
         super().__init__(watch=self._watch)
         self.board = EventFeed(1 << 20)
         self.board.append(Position(1, 0), ())
-        self.fields = fields
         self.sent: list[Any] = []
 
     def _watch(self, who: str, wants: bytes, wait_s: float) -> bytes:
-        asked = [from_fields(EventRequest, tuple(want)[: self.fields]) for want in unseal(wants)]
+        asked = [from_fields(EventRequest, want) for want in unseal(wants)]
         found = self.board.wait(who, asked, 0.01)
         self.sent += [event[2] for each in found for event in each.events]
         return seal([tuple(each) for each in found])
 
 
-@pytest.mark.parametrize("fields", FIELDS.values(), ids=FIELDS.keys())
-def test_only_keys_with_the_prefix_are_delivered(fields: int) -> None:
-    citizen = Citizen(fields)
+def test_only_keys_with_the_prefix_are_delivered() -> None:
+    citizen = Citizen()
     keys: list[Any] = ["user/1", "other", None, 7, b"user/2", ["user/3"], "user", "user/", "USER/"]
     for number, key in enumerate([*keys, "user/last"], 1):
         position = Position(1, number)
@@ -67,8 +62,7 @@ def test_only_keys_with_the_prefix_are_delivered(fields: int) -> None:
         outcome.append(change.key)
     buffer.close()
     assert outcome == ["user/1", "user/", "user/last"]
-    # A citizen that supports prefixes sends no other keys.
-    assert (citizen.sent[:3] == outcome) == (fields > 4)
+    assert citizen.sent[:3] == outcome, "the citizen sends no other keys"
 
 
 @pytest.fixture(scope="module")

@@ -1,0 +1,79 @@
+"""Recognizes the processes of releases that are too old to run beside this one.
+
+A program that meets such an island would otherwise send it requests that it does not know. Asking
+all processes for their release would slow down each client, and is rarely needed: an island whose
+feature level has reached `OLDEST_SERVED` admits no older citizen. So a client asks only after an
+answer with a lower level, see `client.level_gate`. The operations that add or replace citizens
+ask before they begin.
+
+`status` and `shutdown` do not ask, because a shutdown is one way to upgrade such an island.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from importlib import import_module
+from typing import Any
+
+import ray
+from ray.exceptions import RayError
+
+from paxos_ray.client.interfaces import CallFailed, Link
+from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded, older_citizens_error
+from paxos_ray.wire.reports import Introduction
+
+_ANSWER_TIMEOUT_S = 2.0
+
+
+def refuse_older_island(link: Link) -> None:
+    """Raise `UpgradeNeeded` if a citizen or the coordinator is too old, and says so in time."""
+    refuse_older_citizens(link.island, citizens_of(link))
+    if is_older_relay(link.coordinator.actor, _ANSWER_TIMEOUT_S):
+        raise UpgradeNeeded(
+            f"the coordinator of island {link.island!r} still runs an old paxos_ray, because a "
+            f"renewal has not finished: run `paxos-ray renew {link.island}`"
+        )
+
+
+def citizens_of(link: Link) -> list[Any]:
+    """The peers of all citizens that Ray lists for this island."""
+    peers = map(link.citizen, link.citizens())
+    return [peer for peer in peers if peer is not None]
+
+
+def refuse_older_citizens(
+    island: str, citizens: list[Any], limit_s: float = _ANSWER_TIMEOUT_S
+) -> list[Introduction]:
+    """Raise `UpgradeNeeded` if one of these peers is too old. Returns the introductions of those
+    that have answered within `limit_s` seconds."""
+    deadline = Deadline(limit_s)
+    calls = [citizen.introduce.remote(None) for citizen in citizens]
+    introductions: list[Introduction] = []
+    for call in calls:
+        with contextlib.suppress(CallFailed, NotAdmitted):
+            introductions.append(call.wait(deadline.left_s(at_least=0.01)))
+    older = [each for each in introductions if each.level < OLDEST_SERVED]
+    if older:
+        raise older_citizens_error(island, [each.identity.id for each in older])
+    return introductions
+
+
+def is_older_relay(actor: Any, limit_s: float) -> bool:
+    """Whether this coordinator or deputy is too old; False if it does not answer in time.
+
+    No answer of an old relay names its release. So the question is sent as a function, through the
+    method that Ray adds to every actor."""
+
+    # An inner function is pickled with its code, so the relay need not have this module.
+    def highest_level(_: object) -> int:
+        return getattr(import_module("paxos_ray.machines"), "LEVEL", 0)  # 0.1 has no levels
+
+    try:
+        call = call_ray(actor.__ray_call__.remote, highest_level)
+        level: Any = call_ray(ray.get, call, timeout=limit_s)
+    except RayError:
+        return False
+    return bool(level < OLDEST_SERVED)
