@@ -6,6 +6,7 @@ import contextlib
 import os
 import threading
 import time
+from functools import partial
 from typing import Any, cast
 
 from paxos_ray.client.client import Client
@@ -14,6 +15,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import identified
+from paxos_ray.transport.older_releases import refuse_older_island
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import connection_id, named
 from paxos_ray.transport.ray_internals import NO_ACTOR, actor_id
@@ -57,7 +59,7 @@ def client(island: str, credentials: Credentials, launched: Any | None = None) -
     with _lock:
         present = _clients.get(rooted_key)
         if present is None or not _serves(present, peer.actor):
-            present = Client(RayLink(island, peer, reopen=connect))
+            present = _new_client(RayLink(island, peer, reopen=connect))
         _clients[rooted_key] = _clients[key] = present
     return _for_caller(present)
 
@@ -106,9 +108,13 @@ def _connected(island: str, credentials: Credentials) -> Client:
         present = _clients.get(key)
         if present is None or present.closed:
             peer = Peer(NO_ACTOR, credentials)
-            present = Client(RayLink(island, peer, known=False, reopen=connect))
+            present = _new_client(RayLink(island, peer, known=False, reopen=connect))
             _clients[key] = present
     return _for_caller(present)
+
+
+def _new_client(link: RayLink) -> Client:
+    return Client(link, refuse_older=partial(refuse_older_island, link))
 
 
 def _for_caller(present: Client) -> Client:
@@ -141,7 +147,7 @@ def _end_sessions(deadline: Deadline) -> None:
         known = list(dict.fromkeys(_clients.values()))
     clients = [client for client in known if not client.closed]
     drain = Deadline(deadline.left_s() / 2)
-    while not drain.expired and any(map(_is_busy, clients)):
+    while not drain.expired and any(client.writing for client in clients):
         time.sleep(_POLL_INTERVAL_S)
     answers = [client.end_session() for client in clients]
     for answer in answers:
@@ -150,14 +156,6 @@ def _end_sessions(deadline: Deadline) -> None:
                 answer.result(deadline.left_s())
     for client in clients:
         client.close(ray_shutdown.shut_down())
-
-
-def _is_busy(client: Client) -> bool:
-    """Whether an operation is unanswered, or it is being checked whether the session can be
-    ended."""
-    return client.writing or (
-        client.session is not None and not client.can_end_session and client.calling
-    )
 
 
 def _after_fork() -> None:

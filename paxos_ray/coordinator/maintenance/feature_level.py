@@ -13,8 +13,11 @@ from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.machines import FIRST, encode_raise
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.errors import older_citizens_error
+from paxos_ray.wire.events import sentence
 from paxos_ray.wire.messages import ClientAnswer
 
 log = logging.getLogger("paxos_ray")
@@ -26,8 +29,12 @@ _RETRY_DELAY_S = 2.0
 async def raise_feature_level(router: Router) -> None:
     """Run for ever: raise the level whenever all citizens have reported that they support it."""
     seen = -1
+    has_reported = False
     await _call_leader(router, messages.READ, seal([]))  # the level may have been raised before
     while True:
+        # From that level on, an older citizen can only be a newcomer, which is refused.
+        if router.level < OLDEST_SERVED and not has_reported:
+            has_reported = _report_older_citizens(router)
         government = router.government
         common = FIRST if government is None else _common_level(router, government)
         if government is None or common <= router.level:
@@ -41,6 +48,22 @@ async def raise_feature_level(router: Router) -> None:
         elif before > FIRST:  # else the island is new, or its level could not be read
             text = f"All replicas run a newer release, so feature level {common} is now in use."
             router.events.record("upgraded", "info", text, id=f"upgraded {common}")
+
+
+def _report_older_citizens(router: Router) -> bool:
+    """Record an event if citizens are too old for this coordinator, and return whether they are.
+    Ray has then restarted it after this release was installed under a running island. It goes on
+    relaying, so that the island's own release can still shut it down or back it up."""
+    older = [
+        member.id
+        for member in router.members.values()
+        if member.introduction is not None and member.introduction.level < OLDEST_SERVED
+    ]
+    if older:
+        text = sentence(f"The {older_citizens_error(router.island, older)}")
+        title = "The coordinator is too new for the replicas."
+        router.events.record("renewal", "warning", text, title=title, detail=text)
+    return bool(older)
 
 
 def _common_level(router: Router, government: Government) -> int:

@@ -42,6 +42,7 @@ from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, spawn
@@ -54,6 +55,7 @@ from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.settings import HOST, namespace
 
@@ -177,8 +179,10 @@ class HostSupervisor:
 
     async def _read_groups(self) -> dict[str, Summary]:
         answer = unseal(await self._router.ask(messages.READ, seal([ALL_SUMMARIES])))
+        if answer.level < OLDEST_SERVED:  # hosts take the features of that level for granted
+            raise UpgradeNeeded("its feature level has not been raised yet")
         (reply,) = decode_replies(answer.replies)
-        groups: dict[str, Summary] = reply.value if reply.status is OK else {}  # an earlier release
+        groups: dict[str, Summary] = reply.value if reply.status is OK else {}
         return groups
 
     def _note_groups(self, groups: dict[str, Summary]) -> None:
