@@ -124,9 +124,9 @@ class ListedRequests(RunRequests):
         group, method, arguments = operation
         if method == wire_name(Store.free_keys):  # the run is gone by then
             return await super()._write(operation)
-        guarded = self._name.key, self._name.id, self.listed.stage, method, arguments
+        guarded: Any = self._name.key, self._name.id, self.listed.stage, method, arguments
         knows_dependencies = self._client.level >= Feature.DEPENDENT_RUNS
-        guard = Store.change_listed if knows_dependencies else Store.if_unchanged
+        guard: Any = Store.change_listed if knows_dependencies else Store.if_unchanged
         results = await super()._write(change_of(group, guard, *guarded))
         if results == PARENT_FIRST and self._lacks_hosts():
             # As on a held island, the first host gets each cancellation before any step has run.

@@ -64,6 +64,8 @@ def sends_to_code(operation: Operation) -> bool:
             return runs_code(without_key((name, method, arguments)))
         case "", "release", ():
             return True
+        case _, "actors.commit_turns", (_, _, {"messages": list(messages)}):
+            return any(map(_is_sent_to_code, messages))
         case _, "actors.commit", (_, _, _, _, _, _, list(messages), _, _):
             return any(map(_is_sent_to_code, messages))
         case _, "actors.commit_with_items" | "actors.commit_with_permits", (tuple(commit), *_):
@@ -92,6 +94,14 @@ def without_key(operation: Operation) -> Operation:
     if method != KEYED or len(arguments) < 4 or type(arguments[3]) is not str:
         return operation
     return name, arguments[3], arguments[4:]
+
+
+def split_fields(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """The other arguments and the named fields of a change that can have some: see `method_spec`.
+    The last of its other arguments is never a dict."""
+    if arguments and type(arguments[-1]) is dict:
+        return arguments[:-1], arguments[-1]
+    return arguments, {}
 
 
 class Open(NamedTuple):

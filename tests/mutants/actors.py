@@ -61,9 +61,11 @@ def reply_before_its_commit(patch: pytest.MonkeyPatch) -> None:
 @mutant(MESSAGES, run=actors)
 def message_without_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Output commit: the messages of a turn are sent even if its commit is refused."""
-    rule = "Commit.parse(fields, accepted)"
-    every = "Commit.parse(fields, range(128)).messages"
-    plant(patch, ActorStore, "_commit", rule, f"{rule}._replace(messages={every})")
+    rule = "Commit.parse(outcomes, accepted)"
+    every = "Commit.parse(outcomes, range(128)).messages"
+    plant(patch, ActorStore, "commit_turns", rule, f"{rule}._replace(messages={every})")
+    spec = ActorStore.changes["commit_turns"]
+    patch.setattr(spec, "function", ActorStore.commit_turns)
 
 
 @mutant(ONCE, TIMERS, run=actors)

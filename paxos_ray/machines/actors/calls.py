@@ -2,7 +2,9 @@
 
 A caller names an operation by its method, as in `query_of(group, Store.run, key, id, False)`. So
 the arguments and the answer have the types of that method. The call itself is a plain `Operation`,
-because the log takes only plain values.
+because the log takes only plain values. The keyword-only arguments of a change become its named
+fields: see `method_spec`. Callers know only these present forms, whatever level their island has.
+Their client translates them where that is needed: see `old_forms`.
 """
 
 from __future__ import annotations
@@ -10,10 +12,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar, cast
 
+from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.operations import REGISTRY, Operation, qualified, without_key
+from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.operations import REGISTRY, Operation, qualified, split_fields, without_key
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -72,8 +76,15 @@ def change_of(
 ) -> Change[T]:
     """The change that calls a method of the store of this group."""
     name = method.__name__
-    arguments = _in_order(Store.changes[name], args, kwargs) if kwargs else args
-    return group, _CHANGES[name], arguments  # type: ignore[return-value]
+    if kwargs:
+        spec = Store.changes[name]
+        fields = {}
+        for field_name, field in spec.fields.items():  # in this order, whatever the caller's is
+            if (value := kwargs.pop(field_name, field.default)) != field.default:
+                fields[field_name] = value
+        arguments = _in_order(spec, args, kwargs) if kwargs else args
+        return group, _CHANGES[name], (*arguments, fields) if fields else arguments  # type: ignore[return-value]
+    return group, _CHANGES[name], args  # type: ignore[return-value]
 
 
 def _in_order(spec: MethodSpec, args: Fields, kwargs: Mapping[str, object]) -> Fields:
@@ -95,7 +106,7 @@ def is_change(call: StoreCall[object]) -> bool:
 
 
 def enclosed_in(operation: Operation) -> Operation | None:
-    """The change inside an envelope, such as `Store.for_parent`; None for other operations."""
+    """The change inside an envelope, such as `Store.keep_value`; None for other operations."""
     group, method, arguments = operation
     if method not in _ENVELOPES:
         return None
@@ -104,13 +115,19 @@ def enclosed_in(operation: Operation) -> Operation | None:
 
 
 def level_of(change: Operation) -> int:
-    """The feature level that a change of the store needs, together with those that it encloses.
+    """The lowest feature level at which an island takes a change of the store, in any of its forms.
 
     A query needs none. A citizen answers it if its own release has the method, and otherwise raises
     `UnknownMethod`."""
-    _, method, _ = change = without_key(change)
-    inner = enclosed_in(change)
-    return _SPECS[method].since if inner is None else max(_SPECS[method].since, level_of(inner))
+    _, method, arguments = change = without_key(for_level(change, OLDEST_SERVED))
+    spec = _SPECS[method]
+    levels = [spec.since]
+    if spec.fields:
+        _, fields = split_fields(arguments)
+        levels += (spec.fields[name].since for name in fields)
+    if (inner := enclosed_in(change)) is not None:
+        levels.append(level_of(inner))
+    return max(levels)
 
 
 class StoreReader:

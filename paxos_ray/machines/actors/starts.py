@@ -7,13 +7,19 @@ takes those that it can serve. Outside the store, only this module puts them on 
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from paxos_ray.machines.actors.calls import Change, Store, change_of, enclosed_in
+from paxos_ray.machines.actors.calls import Change, Store, change_of, enclosed_in, wire_name
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.run_rows import STARTS
-from paxos_ray.machines.operations import Operation, without_key
+from paxos_ray.machines.operations import Operation, unqualified, without_key
 from paxos_ray.machines.values.paged_snapshot import Fields
+
+_NAMES_IN_JOURNALS: Final = {
+    wire_name(Store.retry_run): "retry_if_failed",
+    wire_name(Store.delete_run): "delete_if_ended",
+}
+"""Only failure handlers send these changes as messages."""
 
 
 class Start(NamedTuple):
@@ -68,6 +74,19 @@ def unwrapped(operation: Operation) -> Operation:
     while (inner := enclosed_in(operation)) is not None:
         operation = inner
     return operation
+
+
+def recipient_of(message: Operation) -> tuple[str, str]:
+    """The object or group and the method by which the journal of a run knows a message.
+
+    Open runs have these names in their journals, so they stay the same whichever form the
+    operation has."""
+    target, method, arguments = unwrapped(message)
+    if method == wire_name(Store.deliver):
+        _, method, *_ = arguments
+    elif method in STARTS:
+        method = wire_name(Store.start_run)
+    return target, _NAMES_IN_JOURNALS.get(method) or unqualified(method)
 
 
 def is_start(operation: Operation) -> bool:

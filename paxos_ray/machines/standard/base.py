@@ -78,6 +78,12 @@ class Standard:
         spec = self._changes.get(method)
         if spec is None or spec.since > context.level:
             raise UnknownMethod(f"a {self.kind} has no method {method!r} that changes it")
+        if spec.fields and len(arguments) == spec.most + 1:
+            if context.level >= Feature.NAMED_FIELDS:  # below it, they are one argument too many
+                arguments, fields = arguments[:-1], arguments[-1]
+                spec.check(arguments)
+                spec.check_fields(fields, context.level)
+                return spec.function(self, context, *arguments, **fields)
         spec.check(arguments)
         return spec.function(self, context, *arguments)
 

@@ -4,16 +4,22 @@ A method that changes the state is a function `(self, context, …)` under `@cha
 reads is `(self, …)` under `@query`. Both decorators are given the kind of each argument, by name.
 Calls with other arguments raise `InvalidArguments` before the method begins. The texts of these
 errors are replicated, so they change only with a feature level.
+
+The keyword-only parameters of a change are its *fields*. Each has a default, and a call names only
+those that differ from it, in a dict after its other arguments. So a change can gain an option
+without a new name, and a call that does not use the option stays the same, byte for byte. A field
+is refused below its feature level, as a citizen that does not know it would refuse it.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.argument_kinds import ArgumentKind
 from paxos_ray.machines.values.checks import in_milliseconds, native
 from paxos_ray.machines.values.convert import converted
@@ -22,9 +28,18 @@ from paxos_ray.machines.values.reprs import describe_argument
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 CHANGE_MARK, QUERY_MARK, _SINCE_MARK = "change_of", "query_of", "since"
+_FIELDS_MARK = "fields_since"
 """The attributes that the decorators set on a function."""
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+class FieldSpec(NamedTuple):
+    """A named, optional argument of a change, which exists from the feature level `since` on."""
+
+    kind: ArgumentKind
+    default: object
+    since: int
 
 
 class MethodSpec:
@@ -33,9 +48,13 @@ class MethodSpec:
     `parameters` maps the names of the arguments, in order, to their kinds. At least `least` and at
     most `most` arguments must be given. The method exists from the feature level `since` on. The
     first `implicit` parameters of the function, `self` and `context`, are not passed by callers.
+    The `fields` count neither as parameters nor as arguments.
     """
 
-    __slots__ = ("_checks", "function", "least", "most", "name", "parameters", "signature", "since")
+    __slots__ = (
+        *("_checks", "fields", "function", "least", "most", "name", "parameters", "signature"),
+        "since",
+    )
 
     def __init__(
         self,
@@ -49,6 +68,16 @@ class MethodSpec:
         assert [parameter.name for parameter in parameters] == list(kinds), (
             f"{function} has other arguments"
         )
+        levels = getattr(function, _FIELDS_MARK, {})
+        self.fields = {
+            each.name: FieldSpec(
+                kinds[each.name], each.default, levels.get(each.name, Feature.NAMED_FIELDS)
+            )
+            for each in parameters
+            if each.kind is each.KEYWORD_ONLY
+        }
+        parameters = [each for each in parameters if each.name not in self.fields]
+        kinds = {each.name: kinds[each.name] for each in parameters}
         self.name = function.__name__
         self.since: int = getattr(function, _SINCE_MARK, since)
         self.function = function
@@ -70,6 +99,17 @@ class MethodSpec:
         ):
             if not ((takes_empty and argument == []) or fits(argument)):
                 raise self._wrong_argument(name, description, argument)
+
+    def check_fields(self, fields: Any, level: int) -> None:
+        """Raise `InvalidArguments` unless the method takes these fields at this feature level."""
+        if type(fields) is not dict:
+            raise self._wrong_argument("its fields", "a dict", fields)
+        for name, value in fields.items():
+            field = self.fields.get(name)
+            if field is None or field.since > level:
+                raise InvalidArguments(f"{self.name} has no field {describe_argument(name)}")
+            if not field.kind.fits(value):
+                raise self._wrong_argument(name, field.kind.description, value)
 
     def accept(self, arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], bool]:
         """Check and convert the arguments of a caller. Returns the arguments to send, and whether
@@ -154,9 +194,14 @@ def since(level: int) -> Callable[[Function], Function]:
     return decorate
 
 
-def _marker(mark: str, kinds: dict[str, ArgumentKind]) -> Callable[[Function], Function]:
+def fields_since(**levels: int) -> Callable[[Function], Function]:
+    """Give the feature level of each field that is later than `Feature.NAMED_FIELDS`."""
+    return _marker(_FIELDS_MARK, levels)
+
+
+def _marker(mark: str, by_name: Mapping[str, object]) -> Callable[[Function], Function]:
     def decorate(function: Function) -> Function:
-        setattr(function, mark, kinds)
+        setattr(function, mark, by_name)
         return function
 
     return decorate

@@ -68,6 +68,7 @@ NATURAL = ArgumentKind("an integer, not below 0", lambda value: type(value) is i
 DELAY = ArgumentKind(
     "a whole number of milliseconds, not below 0", lambda value: type(value) is int and value >= 0
 )
+TUPLE = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 FLAG = ArgumentKind("True or False", lambda value: type(value) is bool)
 PLAIN = ArgumentKind(
     f"a plain value, nested at most {MAX_DEPTH} deep, of at most {MAX_PARTS:,} parts and "

@@ -136,25 +136,13 @@ class HostMethods(StoreBase):
         self._idle.follow_deployment()
         return is_wanted
 
-    @change(host=TEXT, slots=list_of(SLOT))
-    def claim(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
-        """A host takes slots. The answer is that of `claim_with_crashes`, without the field that
-        earlier releases lack."""
-        return [row[:-1] for row in self.claim_with_crashes(context, host, slots)]
-
-    @since_level(Feature.REPEATED_MESSAGES)
-    @change(host=TEXT, slots=list_of(SLOT))
-    def claim_with_crashes(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
-        """A host takes slots. Returns a `ClaimedSlot` for each that it gets."""
-        return self.claim_and_watch(context, host, slots, 0)
-
-    @since_level(Feature.RETENTION)
+    @since_level(Feature.NAMED_FIELDS)
     @change(host=TEXT, slots=list_of(SLOT), keep_ms=NATURAL)
-    def claim_and_watch(
-        self, context: Context, host: str, slots: list[int], keep_ms: int
+    def claim_slots(
+        self, context: Context, host: str, slots: list[int], *, keep_ms: int = 0
     ) -> list[Fields]:
-        """Take slots as `claim_with_crashes` does, for a host that reports uses: see
-        `idle_actors`."""
+        """A host takes slots. Returns a `ClaimedSlot` for each that it gets. With `keep_ms`, it
+        reports the uses of its actors, so that idle ones can be deleted: see `idle_actors`."""
         claimed = self._hosts.claim(host, slots)
         self._idle.note_claim(context, [each.slot for each in claimed], keep_ms)
         self._items.drop_drafts([each.slot for each in claimed])

@@ -4,7 +4,7 @@ repeated."""
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from sys import maxsize
 from typing import Any, Final
 
@@ -16,17 +16,12 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_RUNS,
     MINUTE_MS,
     NO_BOUND,
-    PROCESSES,
     Bounds,
     LimitDetails,
     LimitUse,
-    PermitRow,
-    Refusals,
-    bounds_in,
     share_of,
 )
-from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, RunRecord, RunRow
-from paxos_ray.machines.actors.schema.step_rows import ASK, AttemptName, StepOrder
+from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, RunRecord
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
@@ -51,7 +46,8 @@ _SEARCHED_CHILDREN: Final = 20  # of one run in one group
 _SEARCHED_DESCENDANTS: Final = 20  # whose children are searched, for each run under the limit
 
 
-def _are_bounds(value: Any, parts: int = 1) -> bool:
+def are_bounds(value: Any, parts: int = 1) -> bool:
+    """Whether a value has the fields of this many `Bounds`: of a limit, then of a tenant."""
     is_row = type(value) is tuple and len(value) == parts * len(Bounds._fields)
     return is_row and all(map(NATURAL.fits, value))
 
@@ -67,10 +63,10 @@ def _by_name(fits: Callable[[object], bool]) -> ArgumentKind:
     )
 
 
-_LIMITS: Final = _by_name(_are_bounds)
-_WIDE_LIMITS: Final = _by_name(lambda value: _are_bounds(value) or _are_bounds(value, parts=2))
+NARROW_LIMITS: Final = _by_name(are_bounds)
+_WIDE_LIMITS: Final = _by_name(lambda value: are_bounds(value) or are_bounds(value, parts=2))
 _WIDE_MAX_RUNS: Final = ArgumentKind(
-    "a number or bounds", lambda value: NATURAL.fits(value) or _are_bounds(value, parts=2)
+    "a number or bounds", lambda value: NATURAL.fits(value) or are_bounds(value, parts=2)
 )
 _for_limits = since(Feature.LIMITS)
 
@@ -79,22 +75,6 @@ class LimitMethods(StoreBase):
     """A base of `ActorStore`."""
 
     __slots__ = ()
-
-    @_for_limits
-    @change(max_runs=maybe(NATURAL), limits=_LIMITS, is_declared=FLAG)
-    def set_limits(
-        self,
-        context: Context,
-        max_runs: int | None,
-        limits: dict[str, Fields | None],
-        is_declared: bool,
-    ) -> None:
-        """Set `max_runs` unless it is None, and set or remove these `limits`. A value `is_declared`
-        if a program passes it with the class. Then it has an effect only if it is new, so that a
-        program which restarts does not undo what an operator has set.
-
-        The callers are of earlier releases, so the bounds that those cannot see stay."""
-        self._set_limits(max_runs, limits, is_declared, keeps_unseen=True)
 
     @since(Feature.ADMISSION)
     @change(max_runs=maybe(_WIDE_MAX_RUNS), limits=_WIDE_LIMITS, is_declared=FLAG)
@@ -105,17 +85,17 @@ class LimitMethods(StoreBase):
         limits: dict[str, Fields | None],
         is_declared: bool,
     ) -> None:
-        """Set limits as `set_limits` does, but replace all bounds, also those of tenants: see
-        `bounds_in`."""
-        self._set_limits(max_runs, limits, is_declared, keeps_unseen=False)
+        """Set `max_runs` unless it is None, and set or remove these `limits`, with all their
+        bounds: see `bounds_in`. A value `is_declared` if a program passes it with the class. Then
+        it has an effect only if it is new, so that a program which restarts does not undo what an
+        operator has set."""
+        for name, value in self._take_changed_limits(max_runs, limits, is_declared):
+            self._set_limit(name, value)
 
-    def _set_limits(
-        self,
-        max_runs: int | Fields | None,
-        limits: dict[str, Fields | None],
-        is_declared: bool,
-        keeps_unseen: bool,
-    ) -> None:
+    def _take_changed_limits(
+        self, max_runs: int | Fields | None, limits: dict[str, Fields | None], is_declared: bool
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield each limit that is to be set, and then note its declaration."""
         given: dict[str, Any] = limits if max_runs is None else {MAX_RUNS: max_runs, **limits}
         permits = self._permits
         declared = permits.declared
@@ -127,20 +107,9 @@ class LimitMethods(StoreBase):
         if sum(each is not None for each in after.values()) > MAX_LIMITS:
             raise InvalidArguments(f"a group of actors can have at most {MAX_LIMITS} limits")
         for name, value in given.items():
-            self._set_limit(name, self._with_unseen(name, value) if keeps_unseen else value)
+            yield name, value
             if is_declared and value is not None:
                 declared[name] = value
-
-    def _with_unseen(self, name: str, value: Any) -> Any:
-        """A limit from `set_limits`, with the present bounds that its caller could not name."""
-        present = self._permits.plain_bounds(name)
-        if value is None or not _are_bounds(present, parts=2):
-            return value
-        new = bounds_in(value)
-        old = bounds_in(present)
-        if name == MAX_RUNS or (not new.rate and old.period_ms != MINUTE_MS):
-            new = old._replace(at_once=new.at_once)
-        return *new, *bounds_in(present, of_tenant=True)
 
     def _set_limit(self, name: str, value: Any) -> None:
         permits = self._permits
@@ -201,34 +170,6 @@ class LimitMethods(StoreBase):
     def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
         """See `RateClock.after_jump`."""
         self._permits.clock = self._permits.clock.after_jump(jump_ms, stamp)
-
-    def _report_permits(
-        self, context: Context, host: str, begun: Iterable[str], ended: Iterable[str]
-    ) -> None:
-        """A host reports on its permits whether it still has their slots or not."""
-        for permit in begun:
-            self._permits.note_begun(host, permit, context)
-        for permit in ended:
-            self._permits.give_back(host, permit)
-
-    def _apply_permits(self, context: Context, host: str, rows: Iterable[PermitRow]) -> Refusals:
-        """Apply the accepted rows of a commit."""
-        requests = self._runs.requests
-        bounds = self._permits.bounds
-        queued = []
-        unknown = []
-        for row in rows:
-            name = row.key, row.id, row.step
-            if not row.limit:
-                requests.withdraw(name)
-            elif not row.permit:
-                requests.wait(name, row.limit)
-            elif row.limit not in bounds:
-                requests.withdraw(name)
-                unknown.append(row.permit)
-            elif not requests.take(PROCESSES if row.is_detached else host, row, context):
-                queued.append(row.permit)
-        return Refusals(queued, unknown, sorted(bounds) if unknown else [])
 
     def _departed_hosts(self) -> list[str]:
         """The hosts that the group has given up or let go, and whose attempts may still be
@@ -328,7 +269,7 @@ class LimitMethods(StoreBase):
         for name in names:
             bounds = permits.plain_bounds(name)
             has_period = permits.bounds_of(name).period_ms != MINUTE_MS
-            if has_period or _are_bounds(bounds, parts=2) or name in permits.stopped:
+            if has_period or are_bounds(bounds, parts=2) or name in permits.stopped:
                 details = LimitDetails(
                     bounds, permits.counted_starts(name), name in permits.stopped
                 )
@@ -336,20 +277,3 @@ class LimitMethods(StoreBase):
         if departed := self._departed_hosts():
             summary["departed"] = departed
         return summary
-
-
-def without_refused(rows: list[RunRow], refusals: Refusals) -> list[RunRow]:
-    """The rows of a commit, without the orders that would begin refused attempts in processes."""
-    refused = frozenset((*refusals.queued, *refusals.unknown))
-    if not refused:
-        return rows
-
-    def is_refused(row: RunRow, fields: Fields) -> bool:
-        order = StepOrder._make(fields)
-        process = AttemptName(row.key, row.id, order.tag, order.number).process
-        return order.action == ASK and process in refused
-
-    return [
-        row._replace(orders=tuple(each for each in row.orders if not is_refused(row, each)))
-        for row in rows
-    ]

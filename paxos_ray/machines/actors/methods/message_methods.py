@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from paxos_ray.machines.actors.methods.base import StoreBase
+from typing import Any
+
+from paxos_ray.machines.actors.methods.kinship import Kinship
+from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent, id_of_delayed
+from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import KEYED_MARK, NO_TIMER, Delivery, checksum_of_id
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod
@@ -13,34 +17,66 @@ from paxos_ray.machines.values.argument_kinds import BYTES, DELAY, NATURAL, POSI
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 
-class MessageMethods(StoreBase):
+class MessageMethods(Kinship):
     """A base of `ActorStore`."""
 
     __slots__ = ()
 
-    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
+    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL, parent=PARENT)
     def post(
-        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
+        self,
+        context: Context,
+        key: str,
+        method: str,
+        payload: bytes,
+        delay_ms: int,
+        size: int,
+        *,
+        parent: Fields | None = None,
     ) -> int:
-        """Accept a program's message. Returns its number in its slot; 0 if it is delayed. Raises
-        `UnknownMethod`, `TooManyMessages`."""
+        """Accept a program's message. Returns its number in its slot; 0 if it is delayed. If it
+        starts a run, now or later, that is a child of the plain `Parent`. Raises `UnknownMethod`,
+        `TooManyMessages`."""
         current = self._hosts.deployment
         if method not in current["methods"]:
             listed = ", ".join(map(str, current["methods"]))
             raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
         self._check_room(context)
-        return self.deliver(context, key, method, payload, delay_ms, size)
+        return self.deliver(context, key, method, payload, delay_ms, size, parent=parent)
 
-    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL)
+    @change(key=TEXT, method=TEXT, payload=BYTES, delay_ms=DELAY, size=NATURAL, parent=PARENT)
     def deliver(
-        self, context: Context, key: str, method: str, payload: bytes, delay_ms: int, size: int
+        self,
+        context: Context,
+        key: str,
+        method: str,
+        payload: bytes,
+        delay_ms: int,
+        size: int,
+        *,
+        parent: Fields | None = None,
     ) -> int:
         """Accept a message from a method: that was committed, so it is never refused."""
         if context.keyed and not delay_ms and context.level >= Feature.CHECKED_STATES:
             mark = f"{KEYED_MARK}{checksum_of_id(self.island.latest_key):x}"
             call = Delivery(NO_TIMER, method, size, payload)
-            return self._mail.add_marked(context, key, call, mark)
-        return self._mail.add(context, key, method, payload, delay_ms, size)
+            number = self._mail.add_marked(context, key, call, mark)
+        else:
+            number = self._mail.add(context, key, method, payload, delay_ms, size)
+        if parent is not None:
+            self._link_message(context, Parent._make(parent), key, method, number)
+        return number
+
+    def _link_message(
+        self, context: Context, parent: Parent, key: str, method: str, number: int
+    ) -> None:
+        """Give the message that was just accepted a parent, if it is for a workflow."""
+        deployment: Any = self._hosts.deployment
+        if method in deployment.get("workflows", ()):
+            mail = self._mail.get(slot_of(key), number)
+            timer_id = 0 if mail else self._mail.last_delayed_id
+            id = mail.id if mail else id_of_delayed(timer_id)
+            self._link(context, parent, (key, id), timer_id)
 
     @property
     def fullness(self) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.rows import (
-    CheckedSlotCommit,
+    SlotReads,
     checksum_of,
     checksum_of_id,
     checksum_of_mail,
@@ -15,11 +15,11 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class ReadChecks(StoreBase):
-    """A base of `ActorStore`."""
+    """A base of `CommitMethods`."""
 
     __slots__ = ()
 
-    def _refuse_misread(self, slots: list[CheckedSlotCommit], accepted: dict[int, None]) -> None:
+    def _refuse_misread(self, slots: list[SlotReads], accepted: dict[int, None]) -> None:
         """Remove those slots from `accepted` whose host has read other rows than this replica
         has: rule "checked states". Either this replica is damaged, or the one that has answered."""
         self._tables.states.prefetch(
@@ -33,7 +33,7 @@ class ReadChecks(StoreBase):
                     self.island.needs_audit = True
 
     def _is_misread(self, slot: int, read: str | Fields, seen: int) -> bool:
-        """Whether a read differs in a way that no change since then explains. `CheckedSlotCommit`
+        """Whether a read differs in a way that no change since then explains. `SlotReads`
         lists the kinds of reads."""
         match read:
             case str(key):

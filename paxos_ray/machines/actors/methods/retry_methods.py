@@ -27,15 +27,14 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.values.argument_kinds import BYTES, FLAG, TEXT, ArgumentKind, maybe
+from paxos_ray.machines.values.argument_kinds import BYTES, FLAG, TEXT, TUPLE, ArgumentKind, maybe
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _RETRIES: Final = "actors.retry_run", "actors.retry_run_with", "actors.retry_for"
 _CHANGES: Final = *_RETRIES, "actors.delete_run", "actors.notify_run", "actors.cancel_tree"
-_OF_LISTED_RUN: Final = ArgumentKind(
+OF_LISTED_RUN: Final = ArgumentKind(
     "a cancellation, a retry or a deletion", lambda value: value in _CHANGES
 )
-_ARGUMENTS: Final = ArgumentKind("a tuple", lambda value: type(value) is tuple)
 _for_dependencies = since(Feature.DEPENDENT_RUNS)
 
 
@@ -53,55 +52,46 @@ class RetryMethods(StoreBase):
     # -- retries ------------------------------------------------------------------------------
 
     @since(Feature.WORKFLOWS)
-    @change(key=TEXT, id=TEXT)
-    def retry_run(self, context: Context, key: str, id: str) -> int | None:
-        """Have a failed or paused run replayed. Returns as `_version_after_retry`."""
-        return self._retry(context, self._known(key, id), options=None, may_move=True)
-
-    @since(Feature.JOURNALS_2)
-    @change(key=TEXT, id=TEXT, options=BYTES)
-    def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> int | None:
-        """Have a failed run replayed, as `retry_run` does. Its host reads the `options`."""
-        return self._retry(context, self._known(key, id), options, may_move=True)
-
-    @_for_dependencies
-    @change(key=TEXT, id=TEXT, options=maybe(BYTES), may_move=FLAG, asking=maybe(PARENT))
-    def retry_for(
+    @change(key=TEXT, id=TEXT, options=BYTES, keeps_version=FLAG, asking=PARENT, is_committed=FLAG)
+    def retry_run(
         self,
         context: Context,
         key: str,
         id: str,
-        options: bytes | None,
-        may_move: bool,
-        asking: Fields | None,
+        *,
+        options: bytes | None = None,
+        keeps_version: bool = False,
+        asking: Fields | None = None,
+        is_committed: bool = False,
     ) -> int | None:
-        """Retry a failed run, as `retry_run_with` does. A pinned run keeps its version unless it
-        `may_move`. For the step of a handler, an obstacle is no error."""
+        """Have a failed run replayed, or a paused one if there are no `options`, which are for its
+        host. A pinned run tries the current code unless it `keeps_version`. Returns as
+        `_version_after_retry`.
+
+        A failure handler may run again, or too late, so it gets no error if the run is not to be
+        retried. Its retry `is_committed` as a message, or else its step is `asking`."""
+        may_move = not keeps_version
+        if is_committed:
+            run = self._runs.get(key, id)
+            if run is not None and self._may_handler_retry(context, run):
+                with suppress(UnknownMethod):  # the deployed class has lost its workflow
+                    self._retry(context, run, options, may_move)
+            return None
         run = self._known(key, id)
         caller = _named(asking)
-        dependencies = self.dependencies
-        if self._is_handler_at(key, caller):
-            if run.state != FAILED or dependencies.retry_obstacle(run):
-                return None
+        if self._is_handler_at(key, caller) and not self._may_handler_retry(context, run):
+            return None
         version = self._retry(context, run, options, may_move)
-        if dependencies.is_parent(caller, run):
-            dependencies.note(context, (key, id), is_delivered=False)
+        if caller is not None and self.dependencies.is_parent(caller, run):
+            self.dependencies.note(context, (key, id), is_delivered=False)
         return version
 
-    @since(Feature.FAILURE_HANDLERS)
-    @change(key=TEXT, id=TEXT, options=BYTES)
-    def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
-        """Retry a failed run for a handler's message. It has no effect in place of an error."""
-        run = self._runs.get(key, id)
-        if run is None or run.state != FAILED:
-            return
-        if context.level >= Feature.DEPENDENT_RUNS:
-            is_refused = bool(self.dependencies.retry_obstacle(run))
-        else:
-            is_refused = self._runs.families.retries_of((key, id)).is_cancelled
-        if not is_refused:
-            with suppress(UnknownMethod):
-                self._retry(context, run, options, may_move=False)
+    def _may_handler_retry(self, context: Context, run: RunRecord) -> bool:
+        if run.state != FAILED:
+            return False
+        if context.level < Feature.DEPENDENT_RUNS:
+            return not self._runs.families.retries_of((run.key, run.id)).is_cancelled
+        return not self.dependencies.retry_obstacle(run)
 
     @_for_dependencies
     @change(key=TEXT, id=TEXT, asking=maybe(PARENT))
@@ -162,25 +152,33 @@ class RetryMethods(StoreBase):
     # -- deletions ----------------------------------------------------------------------------
 
     @since(Feature.WORKFLOWS)
-    @change(key=TEXT, id=TEXT)
-    def delete_run(self, context: Context, key: str, id: str) -> tuple[int, int] | None:
-        """Remove a run that has ended. Returns its number, and the length of its journal."""
-        force = context.level < Feature.DEPENDENT_RUNS
-        deleted = self.delete_for(context, key, id, force, asking=None)
-        return deleted if context.level >= Feature.CHECKED_DELETIONS else None
-
-    @_for_dependencies
-    @change(key=TEXT, id=TEXT, force=FLAG, asking=maybe(PARENT))
-    def delete_for(
-        self, context: Context, key: str, id: str, force: bool, asking: Fields | None
+    @change(key=TEXT, id=TEXT, force=FLAG, asking=PARENT, is_committed=FLAG)
+    def delete_run(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        *,
+        force: bool = False,
+        asking: Fields | None = None,
+        is_committed: bool = False,
     ) -> tuple[int, int] | None:
-        """Remove a run that has ended, as `delete_run` does. Only `force` removes a run that
-        another one needs. For the step of a handler, such a run goes when it is free, and this
-        returns None."""
+        """Remove a run that has ended. Returns its number, and the length of its journal. Only
+        `force` removes a run that another one needs.
+
+        A failure handler cannot know whether a parent has read the run's error yet. So its
+        deletion waits until the run is free, and returns None. That deletion `is_committed` as a
+        message, or else the handler's step is `asking`."""
+        if is_committed:
+            run = self._runs.get(key, id)
+            if run is not None and run.state in ENDED:
+                self._runs.delete_when_freed(context, run)
+            return None
         run = self._known(key, id)
         if run.state not in ENDED:
             raise WrongRunState(f"the run {id!r} is {run.state}: cancel it before you delete it")
-        if not force and self.dependencies.is_needed(run, _named(asking)):
+        is_checked = not force and context.level >= Feature.DEPENDENT_RUNS
+        if is_checked and self.dependencies.is_needed(run, _named(asking)):
             if self._is_handler_at(key, _named(asking)):
                 self._runs.delete_when_freed(context, run)
                 return None
@@ -189,21 +187,12 @@ class RetryMethods(StoreBase):
                 "it again. Wait until its parent has completed, delete that first, or use force"
             )
         self._runs.delete(context, run)
-        return run.number, run.entries
-
-    @since(Feature.FAILURE_HANDLERS)
-    @change(key=TEXT, id=TEXT)
-    def delete_if_ended(self, context: Context, key: str, id: str) -> None:
-        """Remove a run that has ended, for a handler's message. It has no effect in place of an
-        error. A parent may not have read the run's error yet."""
-        run = self._runs.get(key, id)
-        if run is not None and run.state in ENDED:
-            self._runs.delete_when_freed(context, run)
+        return (run.number, run.entries) if context.level >= Feature.CHECKED_DELETIONS else None
 
     # -- the runs that a filter has found -----------------------------------------------------
 
     @_for_dependencies
-    @change(key=TEXT, id=TEXT, stage=_ARGUMENTS, method=_OF_LISTED_RUN, arguments=_ARGUMENTS)
+    @change(key=TEXT, id=TEXT, stage=TUPLE, method=OF_LISTED_RUN, arguments=TUPLE)
     def change_listed(
         self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
     ) -> list[Any] | str:
@@ -216,18 +205,6 @@ class RetryMethods(StoreBase):
             if obstacle := self._obstacle_to(run, method, arguments):
                 return obstacle
         return [self.apply(method, arguments, context)]
-
-    @since(Feature.RUN_SEARCH)
-    @change(key=TEXT, id=TEXT, stage=_ARGUMENTS, method=_OF_LISTED_RUN, arguments=_ARGUMENTS)
-    def if_unchanged(
-        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
-    ) -> list[Any]:
-        """The form of `change_listed` for clients of release 0.13, to which an obstacle is an
-        error."""
-        result = self.change_listed(context, key, id, stage, method, arguments)
-        if isinstance(result, str):
-            raise WrongRunState(f"the run {id!r} was left as it is: {OBSTACLES[result]}")
-        return result
 
     @_for_dependencies
     @query(runs=RUN_KEYS)

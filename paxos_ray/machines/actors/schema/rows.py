@@ -74,10 +74,11 @@ class SlotCommit(NamedTuple):
     number: int
 
 
-class CheckedSlotCommit(NamedTuple):
-    """A `SlotCommit` with what its host has `loaded` since the last one.
+class SlotReads(NamedTuple):
+    """The rows of a slot that its host has `loaded` since its last commit. Each replica compares
+    them with its own before it accepts the next one: see `read_checks`.
 
-    That has:
+    `loaded` has:
 
     - under an actor's key, the `checksum_of` its state;
     - under `("items", key, collection, start, end)`, the `checksum_of_items` in that range;
@@ -95,8 +96,6 @@ class CheckedSlotCommit(NamedTuple):
       there."""
 
     slot: int
-    epoch: int
-    number: int
     loaded: dict[str | Fields, int]
 
 
@@ -206,10 +205,11 @@ _Rows = list[Fields]
 
 
 class Commit(NamedTuple):
-    """The arguments of `ActorStore.commit`: the outcomes of a host's turns in some slots."""
+    """The outcomes of a host's turns in some slots: the part of `ActorStore.commit_turns` that is
+    about actors, their callers and their messages."""
 
     host: str
-    slots: list[SlotCommit | CheckedSlotCommit]
+    slots: list[SlotCommit]
     states: list[StateRow]
     replies: list[RepliesRow]
     handled: list[AttemptRow]
@@ -253,18 +253,14 @@ def _is_message(row: SentRow) -> bool:
     return PLAIN.fits(row.arguments) and row.delay_ms >= 0 and row.size >= 0
 
 
-def _are_slot_commits(rows: Any) -> bool:
-    if _SLOT_ROWS.fits(rows):
-        return True
-    return _CHECKED_SLOT_ROWS.fits(rows) and {(str, int), (tuple, int)}.issuperset(
-        [(type(read), type(seen)) for *_, loaded in rows for read, seen in loaded.items()]
+def _are_reads(rows: Any) -> bool:
+    return _READS_ROWS.fits(rows) and {(str, int), (tuple, int)}.issuperset(
+        [(type(read), type(seen)) for _, loaded in rows for read, seen in loaded.items()]
     )
 
 
-_SLOT_ROWS = rows_of(SlotCommit)
-_CHECKED_SLOT_ROWS = rows_of(CheckedSlotCommit)
-SLOT_COMMITS: Final = ArgumentKind(_SLOT_ROWS.description, _are_slot_commits)
-"""The kind of argument for the rows of a commit's slots. Either all rows are checked, or none."""
+_READS_ROWS = rows_of(SlotReads)
+SLOT_READS: Final = ArgumentKind("a list of slots with their reads", _are_reads)
 
 _REPLIES_ROWS = rows_of(RepliesRow)
 _SENT_ROWS = rows_of(SentRow)

@@ -298,5 +298,5 @@ def test_malformed_arguments_are_refused(group):
 )
 def test_answers_without_content_count_towards_the_limit_too(group, monkeypatch, asked):
     for limit, count in ((200, 2), (201, 3)):
-        monkeypatch.setattr("paxos_ray.machines.actors.store.LOAD_BYTES", limit)
+        monkeypatch.setattr("paxos_ray.machines.actors.methods.fetch_methods.LOAD_BYTES", limit)
         assert len(group.ask("fetch", [asked] * 9)) == count

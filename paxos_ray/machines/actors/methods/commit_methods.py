@@ -1,0 +1,336 @@
+"""The one operation by which a host stores the outcomes of its actors' turns.
+
+A host owns some slots of a group, and numbers its commits of each. One entry of the log carries the
+next commit of several slots, as lists of rows that each name their slot. The store accepts a slot
+only if the host still owns it, no commit is missing, and the host has read the same rows as this
+replica has. It applies all rows of the accepted slots, and ignores all others. So a host that was
+replaced without noticing it can change nothing. `durable.host.host` has the rules.
+
+Most kinds of rows are absent from most commits, so each is a named field that is left out when it
+is empty. The order in which they are applied is part of the feature level.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import Any, Final
+
+from paxos_ray.machines.actors.methods.kinship import Kinship
+from paxos_ray.machines.actors.methods.read_checks import ReadChecks
+from paxos_ray.machines.actors.schema.answers import (
+    CommitResult,
+)
+from paxos_ray.machines.actors.schema.family_rows import (
+    Parent,
+)
+from paxos_ray.machines.actors.schema.holders import (
+    STEP,
+    holder_in,
+    id_of_keyed_run,
+)
+from paxos_ray.machines.actors.schema.item_rows import (
+    ITEMS,
+    ItemsRow,
+)
+from paxos_ray.machines.actors.schema.limit_rows import (
+    PROCESSES,
+    PermitRow,
+    Refusals,
+)
+from paxos_ray.machines.actors.schema.rows import FAILED as ATTEMPT_FAILED
+from paxos_ray.machines.actors.schema.rows import (
+    NO_CALLER,
+    REPLIES,
+    SENT,
+    SLOT_READS,
+    AttemptRow,
+    Commit,
+    RepliesRow,
+    ResultRow,
+    SentRow,
+    SlotCommit,
+    SlotReads,
+    StartRow,
+    StateRow,
+    TimerRow,
+    named,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    CANCEL_RUN,
+    CONTINUED,
+    END_RUN,
+    FOR_RUNS,
+    RUNS,
+    RunRow,
+    run_rows,
+)
+from paxos_ray.machines.actors.schema.step_rows import ASK, AttemptName, StepOrder
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.method_spec import change, since
+from paxos_ray.machines.values.argument_kinds import (
+    TEXT,
+    list_of,
+    rows_of,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_NONE: Final[list[Any]] = []  # the default of each list; it is never changed
+
+
+class CommitMethods(Kinship, ReadChecks):
+    """A base of `ActorStore`."""
+
+    __slots__ = ()
+
+    @since(Feature.NAMED_FIELDS)
+    @change(
+        host=TEXT,
+        slots=rows_of(SlotCommit),
+        reads=SLOT_READS,
+        states=rows_of(StateRow),
+        replies=REPLIES,
+        handled=rows_of(AttemptRow),
+        timers=rows_of(TimerRow),
+        messages=SENT,
+        starts=rows_of(StartRow),
+        results=rows_of(ResultRow),
+        items=ITEMS,
+        runs=RUNS,
+        permits=rows_of(PermitRow),
+        begun=list_of(TEXT),
+        ended=list_of(TEXT),
+    )
+    def commit_turns(
+        self,
+        context: Context,
+        host: str,
+        slots: list[Fields],
+        *,
+        reads: list[Fields] = _NONE,
+        states: list[Fields] = _NONE,
+        replies: list[Fields] = _NONE,
+        handled: list[Fields] = _NONE,
+        timers: list[Fields] = _NONE,
+        messages: list[Fields] = _NONE,
+        starts: list[Fields] = _NONE,
+        results: list[Fields] = _NONE,
+        items: list[Fields] = _NONE,
+        runs: list[Fields] = _NONE,
+        permits: list[Fields] = _NONE,
+        begun: list[str] = _NONE,
+        ended: list[str] = _NONE,
+    ) -> Fields:
+        """Apply the outcomes of turns. `begun` and `ended` name the permits whose attempts have.
+
+        Returns a `CommitResult`. If any of the last three fields is given, it returns a pair of
+        that and the `Refusals` of permits."""
+        has_permits = bool(permits or begun or ended)
+        if has_permits:
+            self._report_permits(context, host, begun, ended)
+        accept = self._hosts.accept
+        accepted = {each.slot: None for each in named(SlotCommit, slots) if accept(host, each)}
+        if accepted and reads:
+            self._refuse_misread(named(SlotReads, reads), accepted)
+        rows = run_rows(runs) if runs else []
+        if has_permits:
+            asked = [row for row in named(PermitRow, permits) if row.slot in accepted]
+            refusals = self._apply_permits(context, host, asked)
+            rows = _without_refused(rows, refusals)
+        outcomes = host, slots, states, replies, handled, timers, messages, starts, results
+        result = self._commit(context, Commit.parse(outcomes, accepted), accepted, items, rows)
+        return (result, tuple(refusals)) if has_permits else result
+
+    def _commit(
+        self,
+        context: Context,
+        commit: Commit,
+        accepted: dict[int, None],
+        items: list[Fields],
+        runs: list[RunRow],
+    ) -> Fields:
+        """Apply a `commit` that has only rows of the `accepted` slots, and the items and runs of
+        these slots. Returns a `CommitResult`."""
+        if len(runs) > 1:
+            self._tables.runs.prefetch((run.key, run.id) for run in runs)
+        if runs and commit.messages and self._permits.limits_runs:
+            self._inherit_before_start(context, commit.messages)
+        for run in runs:  # before the messages that have started them are removed
+            if run.slot in accepted:
+                self._apply_run(context, run)
+        ended = self._apply_outcomes(context, commit)
+        if runs and self._runs.families:
+            self._lift_orders([run for run in runs if run.slot in accepted])
+        if runs and commit.results:
+            self._retain_called_runs(context, commit.results, runs)
+        for row in named(ItemsRow, items) if items else ():  # after the deletions of actors
+            if row.slot in accepted:
+                self._items.apply(row)
+        if self._idle.is_active:
+            self._idle.apply(context, commit)
+        return tuple(CommitResult(list(accepted), ended, self.island.full()))
+
+    # -- actors, callers and messages -----------------------------------------------------------
+
+    def _apply_outcomes(self, context: Context, commit: Commit) -> list[str]:
+        """Apply the accepted part of a commit. Returns those of its callers that have ended."""
+        self._states.store(commit.states)
+        for start in commit.starts:  # before the replies and attempts, which clear them
+            self._count_suspect(start)
+        ended: dict[str, None] = {}
+        for row in commit.replies:
+            if row.caller in self._callers:
+                self._store_replies(row)
+            else:  # its session has ended, so nobody would ever confirm these replies
+                ended[row.caller] = None
+        for attempt in commit.handled:
+            self._hosts.slots[attempt.slot].starts.pop((NO_CALLER, attempt.number), None)
+            if self._runs.families:
+                self._note_attempt(attempt)
+            noted = self._runs.before_attempt(context, attempt)
+            self._mail.finish(context, noted)
+        for order in commit.timers:
+            self._mail.order_timer(context, order)
+        for sent in commit.messages:
+            self.island.send(sent.operation, sent.delay_ms, sent.size)
+        for result in commit.results:
+            until = context.stamp + max(result.ttl_ms, 0)
+            self.island.store_result(self.name, result.key, until, result.digest, result.reply)
+            self.island.retain_result(context, self.name, result.key)
+        self.island.extra_calls += len(commit.handled) - 1  # the commit itself is no turn
+        return list(ended)
+
+    def _count_suspect(self, start: StartRow) -> None:
+        """Count that a turn which may have killed hosts runs once more."""
+        # Nothing would remove the count of a caller whose session has already ended.
+        if start.caller == NO_CALLER or start.caller in self._callers:
+            counts = self._hosts.slots[start.slot].starts
+            name = (start.caller, start.number)
+            counts[name] = counts.get(name, 0) + 1
+
+    def _store_replies(self, row: RepliesRow) -> None:
+        self._callers.store(row)
+        self.island.extra_calls += len(row.numbers)
+        starts = self._hosts.slots[row.slot].starts
+        if starts:
+            for number in row.numbers:
+                starts.pop((row.caller, number), None)
+
+    # -- runs -----------------------------------------------------------------------------------
+
+    def _apply_run(self, context: Context, row: RunRow) -> None:
+        """Apply the row of a commit, and free what its run needs no longer."""
+        if row.spent:
+            self._free_spent(context, row)
+        if row.state == CONTINUED:
+            holder = self._runs.holder(row.key, row.id)
+            self.island.release(context, holder, row.children)
+            signals = self._mail.signals(row.key, row.id)
+            payloads = chain(row.entries, (payload for _, payload in signals))
+            self.island.values.drop_unused(context, holder, row.children, payloads)
+        self._runs.apply(context, row)
+
+    def _free_spent(self, context: Context, row: RunRow) -> None:
+        """Free the idempotency keys of the steps that have ended, and all that these retain."""
+        # A step lists its keys only if it had one attempt. A missing one may still be on its way.
+        is_settled: dict[str, bool] = {}
+        for name, key in row.spent:
+            if name != STEP:
+                was_stored = self.island.drop_result(name, key)
+                holder = holder_in(key)
+                is_settled[holder] = was_stored and is_settled.get(holder, True)
+        for name, tag in row.spent:
+            if name == STEP and context.level >= Feature.JOURNALS_2:
+                holder = self._runs.holder(row.key, row.id) + tag
+                self.island.release(context, holder)
+                if not is_settled.get(holder):
+                    self.island.close(holder)
+
+    def _retain_called_runs(
+        self, context: Context, results: Sequence[ResultRow], rows: Sequence[RunRow]
+    ) -> None:
+        """A step retains the runs that its calls have started in this commit."""
+        if context.level < Feature.JOURNALS_2:
+            return
+        keys = {row.id: row.key for row in rows}
+        for result in results:
+            if holder := holder_in(result.key):
+                id = id_of_keyed_run(result.key, result.digest)
+                if id in keys:
+                    self._retain_run(holder, keys[id], id)
+
+    def _inherit_before_start(self, context: Context, messages: Sequence[SentRow]) -> None:
+        """A commit creates the run of a call, and `adopt_run` comes only after it. But the run must
+        be admitted under its parent's tenant and priority."""
+        for sent in messages:
+            if sent.operation[:2] == (self.name, "actors.adopt_run"):
+                fields, key, id = sent.arguments
+                parent = Parent._make(fields)
+                store = self._stores.get(parent.group)
+                if store is not None and self._runs.get(key, id) is None:
+                    self._inherit(context, store, (parent.key, parent.id), (key, id))
+
+    def _note_attempt(self, attempt: AttemptRow) -> None:
+        """A host has made an attempt at a message, which is still in the mail."""
+        mail = self._mail.get(attempt.slot, attempt.number)
+        if mail is None or attempt.outcome == ATTEMPT_FAILED:
+            return
+        run = self._runs.get(mail.key, mail.id)
+        if run is not None and mail.method in (CANCEL_RUN, END_RUN):
+            self._runs.pass_on_order(run)
+        elif run is None and mail.method not in FOR_RUNS:
+            self._forget_message((mail.key, mail.id))
+
+    def _lift_orders(self, rows: Sequence[RunRow]) -> None:
+        """A run that has got its cancellation and continues as new has chosen to go on."""
+        for row in rows:
+            if row.state == CONTINUED and self._runs.active(row.key) == row.id:
+                self._runs.families.lift((row.key, row.id))
+
+    # -- permits --------------------------------------------------------------------------------
+
+    def _report_permits(
+        self, context: Context, host: str, begun: Iterable[str], ended: Iterable[str]
+    ) -> None:
+        """A host reports on its permits whether it still has their slots or not."""
+        for permit in begun:
+            self._permits.note_begun(host, permit, context)
+        for permit in ended:
+            self._permits.give_back(host, permit)
+
+    def _apply_permits(self, context: Context, host: str, rows: Iterable[PermitRow]) -> Refusals:
+        """Apply the accepted rows of a commit."""
+        requests = self._runs.requests
+        bounds = self._permits.bounds
+        queued = []
+        unknown = []
+        for row in rows:
+            name = row.key, row.id, row.step
+            if not row.limit:
+                requests.withdraw(name)
+            elif not row.permit:
+                requests.wait(name, row.limit)
+            elif row.limit not in bounds:
+                requests.withdraw(name)
+                unknown.append(row.permit)
+            elif not requests.take(PROCESSES if row.is_detached else host, row, context):
+                queued.append(row.permit)
+        return Refusals(queued, unknown, sorted(bounds) if unknown else [])
+
+
+def _without_refused(rows: list[RunRow], refusals: Refusals) -> list[RunRow]:
+    """The rows of a commit, without the orders that would begin refused attempts in processes."""
+    refused = frozenset((*refusals.queued, *refusals.unknown))
+    if not refused:
+        return rows
+
+    def is_refused(row: RunRow, fields: Fields) -> bool:
+        order = StepOrder._make(fields)
+        process = AttemptName(row.key, row.id, order.tag, order.number).process
+        return order.action == ASK and process in refused
+
+    return [
+        row._replace(orders=tuple(each for each in row.orders if not is_refused(row, each)))
+        for row in rows
+    ]

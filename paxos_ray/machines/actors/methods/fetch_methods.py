@@ -1,0 +1,189 @@
+"""The one query by which hosts read the store.
+
+A host collects its requests while its last read is on its way, and sends them together. Each is a
+tuple that begins with its kind. The answers come in the same order, and are plain tuples whose
+fields are named in `schema.answers`.
+
+A request about a run's journal or an actor's items names the epoch in which the host owns the slot.
+In any other epoch it gets None, because another host may have changed those rows, and the pages of
+one read would not fit together.
+"""
+
+from __future__ import annotations
+
+from sys import maxsize
+from typing import Any
+
+from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, ROW_BYTES, take
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.answers import (
+    HostView,
+    MailPage,
+    Owner,
+    RepliesPage,
+    StoredResult,
+)
+from paxos_ray.machines.actors.schema.item_rows import (
+    ITEM_BYTES,
+    PAGE_REQUEST,
+    PageRequest,
+)
+from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.rows import (
+    Mail,
+    StoredReplies,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    NO_VERSION,
+    PAGE_FIELDS,
+    UNKNOWN_RUN,
+    RunKey,
+    RunVersion,
+)
+from paxos_ray.machines.actors.turns.hosts import SLOT
+from paxos_ray.machines.errors import (
+    InvalidArguments,
+)
+from paxos_ray.machines.standard.method_spec import query
+from paxos_ray.machines.values.argument_kinds import (
+    TUPLE,
+    list_of,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+
+class FetchMethods(StoreBase):
+    """A base of `ActorStore`."""
+
+    __slots__ = ()
+
+    @query(requests=list_of(TUPLE))
+    def fetch(self, requests: list[Fields]) -> list[Any]:
+        """The answers to a host's requests: to the first ones, until they have `LOAD_BYTES`.
+        `durable.host.store_client` has a method for each kind of request."""
+        answers = []
+        left = LOAD_BYTES
+        if len(requests) > 1 and self._tables.place is not None:
+            self._prefetch(requests)
+        for request in requests:
+            answer, size = self._fetch(request, left)
+            answers.append(answer)
+            left -= size + ROW_BYTES
+            if left <= 0:
+                break
+        return answers
+
+    def _prefetch(self, requests: list[Fields]) -> None:
+        """Read the rows for many requests from a state file at once, which is faster."""
+        actors = []
+        runs = []
+        for request in requests:
+            match request:
+                case "state and failure", str(key):
+                    actors.append(key)
+                case "journal and version", str(key), _, str(id), _:
+                    runs.append((key, id))
+                case "start", str(key), _, str(id):
+                    actors.append(key)
+                    runs.append((key, id))
+        self._tables.states.prefetch(actors)
+        self._tables.runs.prefetch(runs)
+
+    def _fetch(self, request: Fields, left: int) -> tuple[object, int]:
+        """The answer to one request, and its size. Pages end after `left` bytes."""
+        match request:
+            case "state and failure", str(key):
+                return self._fetch_actor(key)
+            case "journal and version", str(key), int(epoch), str(id), int(start):
+                return self._fetch_journal((key, id), epoch, start, left)
+            case "start", str(key), int(epoch), str(id):
+                actor, size = self._fetch_actor(key)
+                page, _ = self._fetch_journal((key, id), epoch, maxsize, left)
+                return (actor, page, self._is_outdated(slot_of(key))), size  # a `LoadedStart`
+            case "items", str(key), int(epoch), wanted if PAGE_REQUEST.fits(wanted):
+                if self._hosts.slots[slot_of(key)].epoch != epoch:
+                    return None, 0  # rule "consistent items"
+                items = self._items.page(key, PageRequest._make(wanted), left)
+                return items.plain(), items.size
+            case "epoch", index if SLOT.fits(index):
+                slot = self._hosts.slots[index]
+                return tuple(Owner(slot.host, slot.epoch)), 0
+            case "outdated", index if SLOT.fits(index):
+                return self._is_outdated(index), 0
+            case "replies", str(caller), int(index), int(after):
+                if caller not in self._callers:
+                    return None, 0  # its session has ended: rule "low-water mark"
+                stored = self._callers.replies(caller, index, after)
+                commits, is_last, size = take(stored, _size_of_replies, left)
+                mark = self._callers.mark(caller, index)
+                return RepliesPage(mark, commits, is_last).plain(), size
+            case "mail", index, int(after) if SLOT.fits(index):
+                waiting = self._mail.waiting(index, after)
+                messages, is_last, size = take(waiting, _size_of_mail, left)
+                last_message = self._hosts.slots[index].last_message if is_last else None
+                return MailPage(dict(messages), last_message).plain(), size
+            case "result or quota", str(key):
+                return self._fetch_result(key)
+            case "view", str(host):
+                if (slots := self._hosts.view(host)) is None:
+                    return None, 0
+                return HostView(slots, self.island.full()).plain(), 0
+        return self._fetch_other(request, left)
+
+    def _fetch_other(self, request: Fields, left: int) -> tuple[object, int]:
+        """Refuse a request of an unknown kind. `OldForms` adds the kinds of earlier releases."""
+        raise InvalidArguments("fetch: a request is malformed")
+
+    def _fetch_actor(self, key: str) -> tuple[Fields | None, int]:
+        """A `LoadedActor` without the empty fields at its end; None if there is no such actor."""
+        if (actor := self._states.get(key)) is None:
+            return None, 0
+        size = ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
+        run_id = self._runs.active(key)
+        if self._runs.versions.failed.get(key):
+            return (*actor, run_id, True), size
+        return ((*actor, run_id) if run_id else tuple(actor)), size
+
+    def _fetch_journal(
+        self, name: RunKey, epoch: int, start: int, left: int
+    ) -> tuple[Fields | None, int]:
+        """A `RunPage` without the empty fields at its end; None if the host has lost the slot."""
+        key, id = name
+        slot = self._hosts.slots[slot_of(key)]
+        if slot.epoch != epoch:
+            return None, 0
+        if (run := self._runs.get(key, id)) is None:
+            return UNKNOWN_RUN[:PAGE_FIELDS], 0
+        page = self._runs.journals.page(run, is_output=False, start=start, limit_bytes=left)
+        answer: Fields = page[:PAGE_FIELDS]
+        version = self._runs.versions.if_any(run)
+        if version == RunVersion(slot.version):  # the host assumes that the run has its own code
+            version = NO_VERSION
+        if tenant := self._runs.attributes.of(name).tenant:
+            answer += tuple(version), tenant
+        elif version != NO_VERSION:
+            answer += (tuple(version),)
+        return answer, sum(ITEM_BYTES + len(row) for row in page.rows)
+
+    def _fetch_result(self, key: str) -> tuple[Fields | bool | None, int]:
+        """A `StoredResult`. For a new idempotency key, whether there is room for it; or None if the
+        island has reached its quota."""
+        found = self.island.stored_result(self.name, key)
+        if not isinstance(found, tuple):
+            return found, 0
+        # The key of a message has no reply, but the result of `post`.
+        reply = StoredResult._make(found).reply
+        return found, len(reply) if type(reply) is bytes else 0
+
+    def _is_outdated(self, index: int) -> bool:
+        """Whether newer code is deployed than the owner of a slot has."""
+        return self._hosts.slots[index].version < self._hosts.version
+
+
+def _size_of_replies(commit: StoredReplies) -> int:
+    return sum(map(len, commit.replies)) + ROW_BYTES * len(commit.replies)
+
+
+def _size_of_mail(numbered: tuple[int, Mail]) -> int:
+    _, mail = numbered
+    return len(mail.payload)

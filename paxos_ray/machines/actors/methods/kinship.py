@@ -1,0 +1,123 @@
+"""Links runs to their parents, for the operations that create runs or cancel their families.
+
+A start, a message and a commit can each create a child, whose parent may be in another group. So
+this code reads the other stores of the island. It never changes them. `families` has the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.runs.dependencies import RUN_HANDLE
+from paxos_ray.machines.actors.schema.attribute_rows import (
+    NO_ATTRIBUTES,
+)
+from paxos_ray.machines.actors.schema.family_rows import (
+    MAX_ANCESTORS,
+    Link,
+    Parent,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    CANCEL_RUN,
+    END_RUN,
+    ENDED,
+    PAUSED,
+    RunKey,
+    RunRecord,
+)
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+
+class Kinship(StoreBase):
+    """The base of the classes of operations that deal with parents and children."""
+
+    __slots__ = ()
+
+    @property
+    def _stores(self) -> Mapping[str, Kinship]:
+        return self.island.stores
+
+    def record_of(self, name: RunKey) -> RunRecord | None:
+        """A run as programs get it; None if it is not known."""
+        run = self._runs.get(*name)
+        return None if run is None else RunRecord._make(self._for_programs(run, b""))
+
+    def _parent_of(self, child: RunKey) -> tuple[str, Fields] | None:
+        link = self._runs.families.link_of(child)
+        store = None if link is None else self._stores.get(link.group)
+        if link is None or store is None:
+            return None
+        run = store.record_of((link.key, link.id))
+        if run is None or store._runs.parent_id(run) != (link.group_id, link.number):  # noqa: SLF001
+            return None  # it is gone, and another run may have its names
+        return link.group, tuple(run)
+
+    def _nearest_in_group(self, parent: Parent) -> RunRecord | None:
+        """This run if it is of this group, or else its nearest ancestor that is."""
+        group = parent.group
+        name = parent.key, parent.id
+        for _ in range(MAX_ANCESTORS):
+            store = self._stores.get(group)
+            if store is self:
+                return self._runs.get(*name)
+            above = None if store is None else store._parent_of(name)  # noqa: SLF001
+            if above is None:
+                break
+            group, fields = above
+            run = RunRecord._make(fields)
+            name = run.key, run.id
+        return None
+
+    def _link(self, context: Context, parent: Parent, child: RunKey, timer_id: int = 0) -> None:
+        families = self._runs.families
+        store = self._stores.get(parent.group)
+        if store is None or families.link_of(child) is not None:
+            return
+        runs = store._runs  # noqa: SLF001 - of the same class
+        run = runs.get(parent.key, parent.id)
+        # A late start from a deleted run may create a run with the same names.
+        if run is None or (store is self and child == (run.key, run.id)):
+            return
+        link = Link(*parent[:3], *runs.parent_id(run), parent.is_cleanup, timer_id)
+        families.add(child, link)
+        if RUN_HANDLE in run.payload and context.level >= Feature.DEPENDENT_RUNS:
+            self._runs.dependencies.pass_on_late_child(child)
+        self._inherit(context, store, (run.key, run.id), child)
+        order = runs.families.order_of((run.key, run.id))
+        if order is not None and order.concerns(link):
+            self._cancel_child(context, child, order.force)
+
+    def _inherit(self, context: Context, store: Kinship, parent: RunKey, child: RunKey) -> None:
+        inherited = store._runs.attributes.of(parent)._replace(tags=())
+        if inherited not in (NO_ATTRIBUTES, self._runs.attributes.of(child)):
+            self._runs.set_attributes(context, child, inherited)
+
+    def _cancel_child(self, context: Context, child: RunKey, force: bool) -> None:
+        families = self._runs.families
+        link = families.link_of(child)
+        key, id = child
+        if link is not None and link.timer_id:
+            self._mail.withdraw(key, link.timer_id)
+            self._forget_message(child)
+        elif self._runs.get(key, id) is not None:
+            self._cancel_tree(context, key, id, force, is_committed=True)
+        else:  # its host drops the message, unless it has just started the run
+            self._runs.send(context, key, id, _order_for(force))
+            families.order(child, force)
+
+    def _cancel_tree(
+        self, context: Context, key: str, id: str, force: bool, is_committed: bool
+    ) -> bool:
+        is_open = self._notify_run(context, key, id, _order_for(force), b"", is_committed)
+        if (run := self._runs.get(key, id)) is not None:
+            self._runs.families.order((key, id), force)
+            if run.state in ENDED or run.state == PAUSED:
+                self._runs.pass_on_order(run)
+        return is_open
+
+
+def _order_for(force: bool) -> str:
+    return END_RUN if force else CANCEL_RUN

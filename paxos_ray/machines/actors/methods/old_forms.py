@@ -1,0 +1,556 @@
+"""The forms that the store's operations had before `Feature.NAMED_FIELDS`, in both directions.
+
+Each new option used to be another operation, or an envelope around an earlier one. Now there is one
+operation for each job, whose options are named fields. No other module needs the old forms.
+
+`OldForms` turns them into the present operations. Its changes stay for ever: they are in old logs,
+and among the messages that wait in old states. Their names, parameters, levels, answers and errors
+are fixed, and they gain no options.
+
+`for_level` goes the other way, for a caller whose island is below `Feature.NAMED_FIELDS`. Both
+forms have the same answer, and an island takes the old one at any later level, too. So an operation
+is translated once, when it leaves its client, and is sent again unchanged. The digest of an
+idempotency key is made before that, and does not depend on the form.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.machines.actors.methods.commit_methods import CommitMethods
+from paxos_ray.machines.actors.methods.fetch_methods import FetchMethods
+from paxos_ray.machines.actors.methods.host_methods import HostMethods
+from paxos_ray.machines.actors.methods.limit_methods import NARROW_LIMITS, LimitMethods, are_bounds
+from paxos_ray.machines.actors.methods.message_methods import MessageMethods
+from paxos_ray.machines.actors.methods.retry_methods import OF_LISTED_RUN, RetryMethods
+from paxos_ray.machines.actors.methods.run_methods import RunMethods
+from paxos_ray.machines.actors.methods.start_methods import StartMethods
+from paxos_ray.machines.actors.schema.attribute_rows import (
+    GIVEN_ATTRIBUTES,
+    WITH_ATTRIBUTES,
+    GivenAttributes,
+)
+from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES
+from paxos_ray.machines.actors.schema.family_rows import (
+    FOR_PARENT,
+    IN_PARENTS_PLACE,
+    PARENT,
+    Parent,
+)
+from paxos_ray.machines.actors.schema.item_rows import (
+    ITEMS,
+)
+from paxos_ray.machines.actors.schema.limit_rows import (
+    MAX_RUNS,
+    MINUTE_MS,
+    PermitRow,
+    Refusals,
+    bounds_in,
+)
+from paxos_ray.machines.actors.schema.rows import (
+    REPLIES,
+    SENT,
+    SLOT_READS,
+    AttemptRow,
+    ResultRow,
+    SentRow,
+    SlotCommit,
+    StartRow,
+    StateRow,
+    TimerRow,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    NO_OPTIONS,
+    PAGE_FIELDS,
+    RUNS,
+    STARTS,
+    RunsWithOutput,
+)
+from paxos_ray.machines.actors.turns.hosts import SLOT
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import (
+    WrongRunState,
+)
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import (
+    KEYED,
+    Operation,
+    split_fields,
+    with_key,
+    without_key,
+)
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.values.argument_kinds import (
+    BYTES,
+    FLAG,
+    NATURAL,
+    POSITIVE,
+    TEXT,
+    TUPLE,
+    ArgumentKind,
+    list_of,
+    maybe,
+    rows_of,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_MESSAGES: Final = "actors.post", "actors.deliver"
+_START: Final = ArgumentKind("a start", lambda value: value in STARTS)
+_START_OR_MESSAGE: Final = ArgumentKind(
+    "a start or a message", lambda value: value in STARTS + _MESSAGES
+)
+_START_OR_ENVELOPE: Final = ArgumentKind(
+    "a start", lambda value: value in (*STARTS, FOR_PARENT, IN_PARENTS_PLACE)
+)
+
+
+class _CheckedSlotCommit(NamedTuple):
+    """A `SlotCommit` with its `SlotReads`. Either all slots of a commit have this form, or none."""
+
+    slot: int
+    epoch: int
+    number: int
+    loaded: dict[str | Fields, int]
+
+
+_PLAIN_SLOTS: Final = rows_of(SlotCommit)
+_CHECKED_SLOTS: Final = rows_of(_CheckedSlotCommit)
+_SLOTS: Final = ArgumentKind(
+    _PLAIN_SLOTS.description,
+    lambda rows: (
+        _PLAIN_SLOTS.fits(rows) or (_CHECKED_SLOTS.fits(rows) and SLOT_READS.fits(_reads_in(rows)))
+    ),
+)
+_OUTCOMES: Final = "states", "replies", "handled", "timers", "messages", "starts", "results"
+"""The fields that the first form of a commit has after its slots, in its order."""
+
+
+def _reads_in(slots: list[Fields]) -> list[Fields]:
+    return [(slot, loaded) for slot, _, _, loaded in slots]
+
+
+# -- from the old forms -------------------------------------------------------------------------
+
+
+class OldForms(
+    CommitMethods,
+    FetchMethods,
+    HostMethods,
+    LimitMethods,
+    MessageMethods,
+    RetryMethods,
+    RunMethods,
+    StartMethods,
+):
+    """A base of `ActorStore`.
+
+    An envelope applies the change inside it as an operation of its own, and then does the part of
+    the present operation for its one option. It cannot just add a field: that inner operation has
+    its own errors, and ends by waking the runs that wait for a limit."""
+
+    __slots__ = ()
+
+    @since(Feature.JOURNALS_2)
+    @change(
+        key=TEXT, id=TEXT, method=TEXT, payload=BYTES, digest=BYTES, is_committed=FLAG, holder=TEXT
+    )
+    def start_child(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        method: str,
+        payload: bytes,
+        digest: bytes,
+        is_committed: bool,
+        holder: str,
+    ) -> int:
+        """`start_run` with a `holder`."""
+        return self.start_run(
+            context, key, id, method, payload, digest, is_committed, holder=holder
+        )
+
+    @since(Feature.FAMILIES)
+    @change(parent=PARENT, method=_START_OR_MESSAGE, arguments=TUPLE)
+    def for_parent(self, context: Context, parent: Fields, method: str, arguments: Fields) -> int:
+        """The envelope for the `parent` of a start or a message."""
+        number: int = self.apply(method, arguments, context)
+        key, id_or_method, *_ = arguments
+        if method in _MESSAGES:
+            self._link_message(context, Parent._make(parent), key, id_or_method, number)
+        elif number:
+            self._link(context, Parent._make(parent), (key, id_or_method))
+        return number
+
+    @since(Feature.SHARED_PLACES)
+    @change(parent=PARENT, method=_START, arguments=TUPLE)
+    def in_parents_place(
+        self, context: Context, parent: Fields, method: str, arguments: Fields
+    ) -> int:
+        """The envelope for the `parent` of a start that is `in_parents_place`."""
+        number = self.for_parent(context, parent, method, arguments)
+        key, id, *_ = arguments
+        self._make_guest(context, (key, id), Parent._make(parent))
+        return number
+
+    @since(Feature.RUN_ATTRIBUTES)
+    @change(given=GIVEN_ATTRIBUTES, key=TEXT, id=TEXT, method=_START_OR_ENVELOPE, arguments=TUPLE)
+    def with_attributes(
+        self, context: Context, given: Fields, key: str, id: str, method: str, arguments: Fields
+    ) -> int:
+        """The envelope for the `attributes` of a start."""
+        latest_run = self._runs.last_number
+        number: int = self.apply(method, arguments, context)
+        if self._runs.last_number != latest_run:
+            self._give_attributes(context, (key, id), GivenAttributes._make(given))
+        return number
+
+    @change(
+        host=TEXT,
+        slots=_SLOTS,
+        states=rows_of(StateRow),
+        replies=REPLIES,
+        handled=rows_of(AttemptRow),
+        timers=rows_of(TimerRow),
+        messages=SENT,
+        starts=rows_of(StartRow),
+        results=rows_of(ResultRow),
+    )
+    def commit(
+        self,
+        context: Context,
+        host: str,
+        slots: list[Fields],
+        states: list[Fields],
+        replies: list[Fields],
+        handled: list[Fields],
+        timers: list[Fields],
+        messages: list[Fields],
+        starts: list[Fields],
+        results: list[Fields],
+    ) -> Fields:
+        """`commit_turns` without items, runs and permits."""
+        return self._old_commit(
+            context, (host, slots, states, replies, handled, timers, messages, starts, results)
+        )
+
+    @since(Feature.ACTOR_ITEMS)
+    @change(commit=TUPLE, items=ITEMS, runs=RUNS)
+    def commit_with_items(
+        self, context: Context, commit: Fields, items: list[Fields], runs: list[Fields]
+    ) -> Fields:
+        """`commit_turns` without permits. `commit` has the arguments of that method."""
+        self.changes["commit"].check(commit)
+        return self._old_commit(context, commit, items=items, runs=runs)
+
+    @since(Feature.LIMITS)
+    @change(
+        commit=TUPLE,
+        items=ITEMS,
+        runs=RUNS,
+        permits=rows_of(PermitRow),
+        begun=list_of(TEXT),
+        ended=list_of(TEXT),
+    )
+    def commit_with_permits(
+        self,
+        context: Context,
+        commit: Fields,
+        items: list[Fields],
+        runs: list[Fields],
+        permits: list[Fields],
+        begun: list[str],
+        ended: list[str],
+    ) -> Fields:
+        """`commit_turns`, whose answer always has the `Refusals`."""
+        self.changes["commit"].check(commit)
+        answer = self._old_commit(
+            context, commit, items=items, runs=runs, permits=permits, begun=begun, ended=ended
+        )
+        return answer if permits or begun or ended else (answer, tuple(Refusals([], [], [])))
+
+    def _old_commit(self, context: Context, commit: Fields, **fields: list[Any]) -> Fields:
+        host, slots, *outcomes = commit
+        fields.update(zip(_OUTCOMES, outcomes, strict=True))
+        if not _PLAIN_SLOTS.fits(slots):
+            fields["reads"] = _reads_in(slots)
+            slots = [(slot, epoch, number) for slot, epoch, number, _ in slots]
+        return self.commit_turns(context, host, slots, **fields)
+
+    @change(host=TEXT, slots=list_of(SLOT))
+    def claim(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
+        """`claim_slots`, whose answer lacks `ClaimedSlot.last_at_crash`."""
+        return [row[:-1] for row in self.claim_slots(context, host, slots)]
+
+    @since(Feature.REPEATED_MESSAGES)
+    @change(host=TEXT, slots=list_of(SLOT))
+    def claim_with_crashes(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
+        """`claim_slots` without fields."""
+        return self.claim_slots(context, host, slots)
+
+    @since(Feature.RETENTION)
+    @change(host=TEXT, slots=list_of(SLOT), keep_ms=NATURAL)
+    def claim_and_watch(
+        self, context: Context, host: str, slots: list[int], keep_ms: int
+    ) -> list[Fields]:
+        """`claim_slots` with `keep_ms`."""
+        return self.claim_slots(context, host, slots, keep_ms=keep_ms)
+
+    @since(Feature.JOURNALS_2)
+    @change(key=TEXT, id=TEXT, options=BYTES)
+    def retry_run_with(self, context: Context, key: str, id: str, options: bytes) -> int | None:
+        """`retry_run` with `options`."""
+        return self.retry_run(context, key, id, options=options)
+
+    @since(Feature.DEPENDENT_RUNS)
+    @change(key=TEXT, id=TEXT, options=maybe(BYTES), may_move=FLAG, asking=maybe(PARENT))
+    def retry_for(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        options: bytes | None,
+        may_move: bool,
+        asking: Fields | None,
+    ) -> int | None:
+        """`retry_run` of a program or a step."""
+        return self.retry_run(
+            context, key, id, options=options, keeps_version=not may_move, asking=asking
+        )
+
+    @since(Feature.FAILURE_HANDLERS)
+    @change(key=TEXT, id=TEXT, options=BYTES)
+    def retry_if_failed(self, context: Context, key: str, id: str, options: bytes) -> None:
+        """`retry_run` as a handler's message."""
+        self.retry_run(context, key, id, options=options, keeps_version=True, is_committed=True)
+
+    @since(Feature.DEPENDENT_RUNS)
+    @change(key=TEXT, id=TEXT, force=FLAG, asking=maybe(PARENT))
+    def delete_for(
+        self, context: Context, key: str, id: str, force: bool, asking: Fields | None
+    ) -> tuple[int, int] | None:
+        """`delete_run` of a program or a step."""
+        return self.delete_run(context, key, id, force=force, asking=asking)
+
+    @since(Feature.FAILURE_HANDLERS)
+    @change(key=TEXT, id=TEXT)
+    def delete_if_ended(self, context: Context, key: str, id: str) -> None:
+        """`delete_run` as a handler's message."""
+        self.delete_run(context, key, id, is_committed=True)
+
+    @since(Feature.RUN_SEARCH)
+    @change(key=TEXT, id=TEXT, stage=TUPLE, method=OF_LISTED_RUN, arguments=TUPLE)
+    def if_unchanged(
+        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
+    ) -> list[Any]:
+        """`change_listed`, to which an obstacle is an error."""
+        result = self.change_listed(context, key, id, stage, method, arguments)
+        if isinstance(result, str):
+            raise WrongRunState(f"the run {id!r} was left as it is: {OBSTACLES[result]}")
+        return result
+
+    @since(Feature.LIMITS)
+    @change(max_runs=maybe(NATURAL), limits=NARROW_LIMITS, is_declared=FLAG)
+    def set_limits(
+        self,
+        context: Context,
+        max_runs: int | None,
+        limits: dict[str, Fields | None],
+        is_declared: bool,
+    ) -> None:
+        """`set_bounds` for callers that know neither the bounds of tenants nor other periods than a
+        minute. The bounds that they cannot see stay."""
+        for name, value in self._take_changed_limits(max_runs, limits, is_declared):
+            self._set_limit(name, self._with_unseen(name, value))
+
+    def _with_unseen(self, name: str, value: Any) -> Any:
+        """A limit from `set_limits`, with the present bounds that its caller could not name."""
+        present = self._permits.plain_bounds(name)
+        if value is None or not are_bounds(present, parts=2):
+            return value
+        new = bounds_in(value)
+        old = bounds_in(present)
+        if name == MAX_RUNS or (not new.rate and old.period_ms != MINUTE_MS):
+            new = old._replace(at_once=new.at_once)
+        return *new, *bounds_in(present, of_tenant=True)
+
+    # No query is in a log. These can go when no process of release 0.14 is served any more.
+
+    @since(Feature.LATEST_OUTPUT)
+    @query(key=TEXT, id=TEXT, with_reply=FLAG)
+    def run_with_output(self, key: str, id: str, with_reply: bool) -> Fields:
+        """The answer of `run`, in a `RunsWithOutput`."""
+        return self._with_output([self.run(key, id, with_reply)])[:_RELEASED_FIELDS]
+
+    @since(Feature.LATEST_OUTPUT)
+    @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
+    def runs_with_output(self, states: list[str], before: int, most: int) -> Fields:
+        """The answer of `runs`, in a `RunsWithOutput`."""
+        return self._with_output(self.runs(states, before, most))[:_RELEASED_FIELDS]
+
+    def _fetch_other(self, request: Fields, left: int) -> tuple[object, int]:
+        """Answer the requests whose answers lack the fields that came later."""
+        match request:
+            case "state", str(key):
+                if (actor := self._states.get(key)) is None:
+                    return None, 0
+                run_id = self._runs.active(key)
+                _, size = self._fetch_actor(key)
+                return ((*actor, run_id) if run_id else tuple(actor)), size
+            case "journal", str(key), int(epoch), str(id), int(start):
+                page, size = self._fetch_journal((key, id), epoch, start, left)
+                return page and page[:PAGE_FIELDS], size
+            case "result", str(key):
+                found, size = self._fetch_result(key)
+                return (False if found is None else found), size
+        return super()._fetch_other(request, left)
+
+
+OLD_FORMS_WITHOUT_HOSTS: Final = (
+    *("start_child", "for_parent", "in_parents_place", "with_attributes", "retry_run_with"),
+    *("retry_for", "retry_if_failed", "delete_for", "delete_if_ended", "if_unchanged"),
+    "set_limits",
+)
+"""The old forms that a held island takes."""
+
+_RELEASED_FIELDS: Final = RunsWithOutput._fields.index("versions")
+
+
+# -- to the old forms: all below can be deleted once `OLDEST_SERVED` is `NAMED_FIELDS` or more --
+
+_Call = tuple[str, Fields]
+"""The method of an operation, and its arguments."""
+
+
+def for_level(operation: Operation, level: int) -> Operation:
+    """An operation of any object, in the form for an island of this feature level, or of a higher
+    one. A field that no old form has is left as it is, so such an island refuses it."""
+    if level >= Feature.NAMED_FIELDS:
+        return operation
+    group, method, arguments = without_key(operation)
+    if method == "actors.change_listed":
+        *guard, method, arguments = arguments
+        _, method, arguments = for_level((group, method, arguments), level)
+        name = "actors.change_listed" if level >= Feature.DEPENDENT_RUNS else "actors.if_unchanged"
+        return group, name, (*guard, method, arguments)
+    translate = _TRANSLATIONS.get(method)
+    if translate is None:
+        return operation
+    positional, fields = split_fields(arguments)
+    if not fields.keys() <= (translate.__kwdefaults__ or {}).keys():
+        return operation
+    if "messages" in fields:
+        fields = {**fields, "messages": [_sent_for(row, level) for row in fields["messages"]]}
+    method, arguments = translate((method, positional), **fields)
+    if operation[1] == KEYED:
+        key, ttl_ms, digest, *_ = operation[2]
+        return with_key((group, method, arguments), key, ttl_ms, digest)
+    return group, method, arguments
+
+
+def _sent_for(row: Fields, level: int) -> Fields:
+    sent = SentRow._make(row)
+    _, method, arguments = for_level(sent.operation, level)
+    return tuple(sent._replace(method=method, arguments=arguments))
+
+
+def _to_old_start(
+    call: _Call,
+    *,
+    holder: str = "",
+    parent: Fields | None = None,
+    in_parents_place: bool = False,
+    attributes: Fields | None = None,
+    large_value: tuple[str, Any] | None = None,
+) -> _Call:
+    _, arguments = call
+    run = arguments[:2]
+    if holder:
+        call = "actors.start_child", (*arguments, holder)
+    if parent is not None:
+        call = IN_PARENTS_PLACE if in_parents_place else FOR_PARENT, (parent, *call)
+    if attributes is not None:
+        call = WITH_ATTRIBUTES, (attributes, *run, *call)
+    if large_value is not None:
+        call = "actors.keep_value", (*run, *large_value, *call)
+    return call
+
+
+def _to_old_message(call: _Call, *, parent: Fields | None = None) -> _Call:
+    return call if parent is None else (FOR_PARENT, (parent, *call))
+
+
+def _to_old_commit(
+    call: _Call,
+    *,
+    reads: Sequence[Fields] = (),
+    states: Sequence[Fields] = (),
+    replies: Sequence[Fields] = (),
+    handled: Sequence[Fields] = (),
+    timers: Sequence[Fields] = (),
+    messages: Sequence[Fields] = (),
+    starts: Sequence[Fields] = (),
+    results: Sequence[Fields] = (),
+    items: Sequence[Fields] = (),
+    runs: Sequence[Fields] = (),
+    permits: Sequence[Fields] = (),
+    begun: Sequence[str] = (),
+    ended: Sequence[str] = (),
+) -> _Call:
+    _, (host, slots) = call
+    if reads:
+        loaded: dict[int, dict[str | Fields, int]] = dict(reads)
+        slots = [(slot, epoch, number, loaded.get(slot, {})) for slot, epoch, number in slots]
+    commit = host, slots, *map(list, (states, replies, handled, timers, messages, starts, results))
+    if permits or begun or ended:
+        return "actors.commit_with_permits", (
+            commit,
+            *map(list, (items, runs, permits, begun, ended)),
+        )
+    if items or runs:
+        return "actors.commit_with_items", (commit, list(items), list(runs))
+    return "actors.commit", commit
+
+
+def _to_old_claim(call: _Call, *, keep_ms: int = 0) -> _Call:
+    _, arguments = call
+    return "actors.claim_and_watch", (*arguments, keep_ms)
+
+
+def _to_old_retry(
+    call: _Call,
+    *,
+    options: bytes | None = None,
+    keeps_version: bool = False,
+    asking: Fields | None = None,
+    is_committed: bool = False,
+) -> _Call:
+    _, run = call
+    if is_committed:
+        assert keeps_version, "the old form of a handler's retry always keeps the version"
+        return "actors.retry_if_failed", (*run, options or NO_OPTIONS)
+    if keeps_version or asking is not None:
+        return "actors.retry_for", (*run, options, not keeps_version, asking)
+    return call if options is None else ("actors.retry_run_with", (*run, options))
+
+
+def _to_old_deletion(
+    call: _Call, *, force: bool = False, asking: Fields | None = None, is_committed: bool = False
+) -> _Call:
+    _, run = call
+    if is_committed:
+        return "actors.delete_if_ended", run
+    return ("actors.delete_for", (*run, force, asking)) if force or asking is not None else call
+
+
+_TRANSLATIONS: Final[dict[str, Callable[..., _Call]]] = {
+    "actors.start_run": _to_old_start,
+    "actors.post": _to_old_message,
+    "actors.deliver": _to_old_message,
+    "actors.commit_turns": _to_old_commit,
+    "actors.claim_slots": _to_old_claim,
+    "actors.retry_run": _to_old_retry,
+    "actors.delete_run": _to_old_deletion,
+}
+"""The keyword-only parameters of each function are the fields that have an old form."""

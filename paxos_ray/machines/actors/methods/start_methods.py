@@ -1,0 +1,171 @@
+"""The one operation that starts a run, with all its options.
+
+A start creates the run's record, and a message that tells its host to begin. The same start may
+arrive again, since a step or a program that has died sends it once more. Then the run is left as it
+is, but its caller still waits for it. So an option that describes the run applies only to a new
+one, while an option that describes the caller's claim on it applies each time.
+
+Each option is a named field of `start_run`, with one private method that does its work.
+`durable.workflows.starting` fills in the fields.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from paxos_ray.machines.actors.methods.kinship import Kinship
+from paxos_ray.machines.actors.schema.attribute_rows import (
+    GIVEN_ATTRIBUTES,
+    GivenAttributes,
+    RunAttributes,
+)
+from paxos_ray.machines.actors.schema.erasure_rows import key_of_erased_run
+from paxos_ray.machines.actors.schema.family_rows import (
+    PARENT,
+    Parent,
+)
+from paxos_ray.machines.actors.schema.holders import (
+    RUN_HOLDER_LENGTH,
+)
+from paxos_ray.machines.actors.schema.rows import (
+    NO_TIMER,
+    Delivery,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    RunKey,
+)
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import (
+    IdempotencyConflict,
+    actor_erased,
+)
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import is_same_call
+from paxos_ray.machines.standard.method_spec import change, since
+from paxos_ray.machines.values.argument_kinds import (
+    BYTES,
+    FLAG,
+    PLAIN,
+    TEXT,
+    ArgumentKind,
+)
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_LARGE_VALUE: Final = ArgumentKind(
+    "a digest and a reference",
+    lambda value: (
+        type(value) is tuple and len(value) == 2 and TEXT.fits(value[0]) and PLAIN.fits(value[1])
+    ),
+)
+
+
+class StartMethods(Kinship):
+    """A base of `ActorStore`."""
+
+    __slots__ = ()
+
+    @since(Feature.WORKFLOWS)
+    @change(
+        key=TEXT,
+        id=TEXT,
+        method=TEXT,
+        payload=BYTES,
+        digest=BYTES,
+        is_committed=FLAG,
+        holder=TEXT,
+        parent=PARENT,
+        in_parents_place=FLAG,
+        attributes=GIVEN_ATTRIBUTES,
+        large_value=_LARGE_VALUE,
+    )
+    def start_run(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        method: str,
+        payload: bytes,
+        digest: bytes,
+        is_committed: bool,
+        *,
+        holder: str = "",
+        parent: Fields | None = None,
+        in_parents_place: bool = False,
+        attributes: Fields | None = None,
+        large_value: tuple[str, Any] | None = None,
+    ) -> int:
+        """Create the run `id` of the actor `key`, unless it exists. Returns the number of its
+        message, or else 0.
+
+        - `digest`: of the call, if the caller has chosen the id.
+        - `holder`: the run or step that retains the run.
+        - `parent`: the plain `Parent` of a new run.
+        - `in_parents_place`: the run becomes a guest of `parent`: see `shared_places`.
+        - `attributes`: the plain `GivenAttributes` of a new run.
+        - `large_value`: the digest and the reference of the arguments, if the payload is only
+          their placeholder.
+        """
+        name = key, id
+        number = self._create_run(context, name, method, payload, digest, is_committed)
+        if holder:
+            self._hold_run(context, name, holder)
+        if parent is not None and number:
+            self._link(context, Parent._make(parent), name)
+        if parent is not None and in_parents_place:
+            self._make_guest(context, name, Parent._make(parent))
+        if attributes is not None and number:  # after the link, by which it inherits some
+            self._give_attributes(context, name, GivenAttributes._make(attributes))
+        if large_value is not None:
+            self._keep_value(context, name, *large_value)
+        return number
+
+    def _create_run(
+        self,
+        context: Context,
+        name: RunKey,
+        method: str,
+        payload: bytes,
+        digest: bytes,
+        is_committed: bool,
+    ) -> int:
+        """Only this part of a start can raise, so a start that is refused changes nothing."""
+        key, id = name
+        if (known := self._runs.get(key, id)) is not None:
+            if not (is_committed or is_same_call(known.digest, digest)):
+                raise IdempotencyConflict(
+                    f"the run {id!r} was started with another method or other arguments: choose "
+                    "another id, or delete that run when it has ended"
+                )
+            return 0
+        if self._runs.has_erased and self._is_erased(key, id):
+            if not is_committed:
+                raise actor_erased()
+            return 0
+        if not is_committed:
+            self._check_workflow(method)
+            self._check_room(context)
+        call = Delivery(NO_TIMER, method, len(payload), payload)
+        return self._runs.start(context, key, id, call, digest)
+
+    def _is_erased(self, key: str, id: str) -> bool:
+        return isinstance(self.island.stored_result(self.name, key_of_erased_run(key, id)), tuple)
+
+    def _hold_run(self, context: Context, name: RunKey, holder: str) -> None:
+        """The holder of a step is that of its run, followed by the step's tag. The run retains the
+        child, and the step notes the child's id as one of its idempotency keys."""
+        key, id = name
+        run_holder, step_tag = holder[:RUN_HOLDER_LENGTH], holder[RUN_HOLDER_LENGTH:]
+        if step_tag and context.level >= Feature.NEW_KEYS:
+            self.island.note_key(holder, self.name, f"{len(key)}:{key}{id}")
+            holder = run_holder
+        self._retain_run(holder, key, id)
+
+    def _make_guest(self, context: Context, name: RunKey, parent: Parent) -> None:
+        guest = self._runs.get(*name)
+        owner = self._nearest_in_group(parent)
+        if guest is not None and owner is not None:
+            self._runs.share_place(context, guest, owner)
+
+    def _give_attributes(self, context: Context, name: RunKey, given: GivenAttributes) -> None:
+        attributes = given.over(self._runs.attributes.of(name))
+        self._runs.set_attributes(context, name, RunAttributes._make(attributes))
