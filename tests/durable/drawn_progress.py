@@ -19,7 +19,7 @@ def lose_commits(hosts: Any, group: str, after: Callable[[], bool] = lambda: Tru
     hosts afterwards."""
     for service in list(hosts._services.values()):
         if service.name == group:
-            port = service.host._store._island
+            port = service.host.store._island
 
             def write(change: Any, size: int, done: Any, send: Any = port.write) -> None:
                 if not after():

@@ -132,13 +132,11 @@ class Host:
         self.full: dict[str, int] = {}
         """See `IslandServices.full`."""
         self.slots: dict[int, Slot] = {}
-        self._store = StoreClient(
+        self.store = StoreClient(
             name, id, island, self._on_commit, self._on_news, self._end, batch_bytes
         )
-        self.turns = Turns(
-            self._store, settings, code, self._answer, self._confirm, self._stream_of
-        )
-        self.awaited = AwaitedActors(self.turns, self._store)
+        self.turns = Turns(self.store, settings, code, self._answer, self._confirm, self._stream_of)
+        self.awaited = AwaitedActors(self.turns, self.store)
         self._callers: dict[str, Caller] = {}
         self._first_serial = 0
         self._to_notify: dict[Caller, None] = {}  # those that get a response in the next flush
@@ -161,7 +159,7 @@ class Host:
         scheduler = self.turns.scheduler
         is_running = any(slot.running for slot in self.slots.values())
         is_due = scheduler.ready or scheduler.postponed or self.turns.runs.steps.collecting
-        return self._store.idle and not (is_due or is_running)
+        return self.store.idle and not (is_due or is_running)
 
     @property
     def is_leaving(self) -> bool:
@@ -171,7 +169,7 @@ class Host:
     @property
     def asked_at(self) -> float:
         """See `StoreClient.asked_at`."""
-        return self._store.asked_at
+        return self.store.asked_at
 
     def rests_until(self) -> float:
         """The time before which `tick` has nothing to do. Each event can make it earlier."""
@@ -179,7 +177,7 @@ class Host:
             self.ended is not None
             or self.turns.needs_ticks
             or self.awaited.needs_ticks
-            or self._store.is_writing
+            or self.store.is_writing
             or self._confirmed
             or any(caller.respond is not None for caller in self._callers.values())
         )
@@ -190,7 +188,8 @@ class Host:
     def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
         """Take a caller's request. `respond` is called once, now or later."""
         caller = self._callers.get(request.caller) or self._add_caller(request.caller)
-        self._respond(caller)  # to its last request
+        if caller.respond is not None:
+            self._respond(caller)  # to its last request
         caller.respond = respond
         caller.seen_at = self.turns.now
         if not caller.has_ended:
@@ -235,16 +234,16 @@ class Host:
         if not self._viewing and not self._changing and now - self._viewed_at >= VIEW_INTERVAL_S:
             self._viewing = True
             self._viewed_at = now
-            self._store.load_view(self._on_view)
+            self.store.load_view(self._on_view)
         for slot, answers in self._confirming.items():
-            self._store.load_owner(slot, partial(self._on_owner, slot, answers))
+            self.store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._confirming = {}
         if self.turns.runs.live.arrived:
             self.turns.runs.live.flush(self._need_mail)
         scheduler = self.turns.scheduler
-        unsent_bytes = self._store.unsent_bytes
-        self._store.flush(now, scheduler.waited_s(now), self._has_room(now))
-        if scheduler.tenants.windows and self._store.unsent_bytes < max(unsent_bytes, 1):
+        unsent_bytes = self.store.unsent_bytes
+        self.store.flush(now, scheduler.waited_s(now), self._has_room(now))
+        if scheduler.tenants.windows and self.store.unsent_bytes < max(unsent_bytes, 1):
             scheduler.tenants.advance()  # a commit has left, or nothing waits for one
         callers = self._to_notify
         self._to_notify = {}
@@ -273,12 +272,12 @@ class Host:
         self._confirmed = {}
         for stream in streams:
             frees_replies = stream.stored_mark < min(stream.mark, stream.last_stored)
-            if stream.loaded and self.turns.runs.level >= Feature.RECEIPTS:
+            if stream.loaded and self.store.level >= Feature.RECEIPTS:
                 stream.is_receipt_due = _receipt_frees_replies(stream)
                 frees_replies |= stream.is_receipt_due
             # A further commit would delay the release of a slot that is draining.
             if frees_replies and not (stream.slot.forgotten or stream.slot.draining):
-                self._store.batch(stream.slot).replies.setdefault(stream, {})
+                self.store.batch(stream.slot).replies.setdefault(stream, {})
 
     def _has_room(self, now: float) -> bool:
         """Whether to load more actors. Those in memory may stay busy, so others get a chance."""
@@ -323,7 +322,8 @@ class Host:
             elif call.number in stream.replies:  # the first reply may have been lost
                 _add_reply(stream, call.number, stream.replies[call.number])
             # Any other copy is of a call in progress, whose reply is still to come.
-        self._need_mail(slot, part.last_message)
+        if part.last_message > slot.cursor:
+            self._need_mail(slot, part.last_message)
         self._admit(stream)
 
     def _take_note(self, stream: Stream, note: WireCall) -> None:
@@ -338,7 +338,7 @@ class Host:
 
     def _load_replies(self, stream: Stream, after: int) -> None:
         then = partial(self._on_replies, stream, after)
-        self._store.load_replies(stream.slot, stream.caller.id, after, then)
+        self.store.load_replies(stream.slot, stream.caller.id, after, then)
 
     def _on_replies(self, stream: Stream, after: int, page: RepliesPage | None) -> None:
         if page is None:
@@ -348,7 +348,7 @@ class Host:
             return
         last = maxsize - 1 if page.is_last else max(page.commits[-1].numbers)
         read = "replies", stream.caller.id, after, last
-        self._store.note_read(stream.slot, self.turns.runs.level, read, len(page.commits))
+        self.store.note_read(stream.slot, read, len(page.commits))
         stream.loaded = page.is_last
         _raise_mark(stream, page.mark)
         stream.stored_mark = page.mark
@@ -499,7 +499,7 @@ class Host:
             if not slot.fetching:
                 slot.fetching = True
                 then = partial(self._on_mail, slot, slot.needed)
-                self._store.load_mail(slot, slot.cursor, then)
+                self.store.load_mail(slot, slot.cursor, then)
 
     def _on_mail(self, slot: Slot, needed: int, page: MailPage) -> None:
         slot.fetching = False
@@ -523,15 +523,15 @@ class Host:
         signals = [mail.method for mail in messages].count(SIGNAL_RUN)
         size = sum([len(mail.payload) for mail in messages])
         read = "mail", slot.cursor, last, signals
-        self._store.note_read(slot, self.turns.runs.level, read, len(messages) - signals, size)
+        self.store.note_read(slot, read, len(messages) - signals, size)
 
     def _take_message(self, slot: Slot, number: int, mail: Mail) -> None:
         slot.cursor = number
-        if self.turns.runs.level >= Feature.CHECKED_STATES:
+        if self.store.level >= Feature.CHECKED_STATES:
             slot.unchecked_mail = number, mail
             if KEYED_MARK in mail.id:
                 seen = checksum_of_mail(mail)
-                self._store.note_read(slot, self.turns.runs.level, ("message", number), seen)
+                self.store.note_read(slot, ("message", number), seen)
         turn = Turn(
             TurnKind.RUN_MESSAGE if mail.method in FOR_RUNS else TurnKind.MESSAGE,
             self.turns.cache.get(slot, mail.key, self.turns.now),
@@ -591,7 +591,7 @@ class Host:
         self._changing = True
         # The view that has listed them may be older than this host's last claim.
         indices = [index for index in indices if index not in self.slots]
-        group = self._store.name
+        group = self.store.name
         change: Change[list[Fields] | None]
         if is_release:
             change = change_of(group, Store.release, self.id, indices)
@@ -599,7 +599,7 @@ class Host:
             change = change_of(group, Store.claim_and_watch, self.id, indices, watch.keep_ms)
         else:
             change = change_of(group, Store.claim_with_crashes, self.id, indices)
-        self._store.change_slots(change, self._on_changed)
+        self.store.change_slots(change, self._on_changed)
 
     def _on_changed(self, claimed: list[ClaimedSlot] | None) -> None:
         self._changing = False

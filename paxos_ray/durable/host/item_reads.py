@@ -32,17 +32,14 @@ Answer = Callable[[ItemsPage | None], None]
 
 
 class ItemReads:
-    """`repeat` is told of a query that was overtaken, and `doubt` of a slot with another epoch.
-    `level` returns the feature level."""
+    """`repeat` is told of a query that was overtaken, and `doubt` of a slot with another epoch."""
 
     def __init__(
         self,
         store: StoreClient,
         repeat: Callable[[Turn], None],
         doubt: Callable[[Slot], None],
-        level: Callable[[], int],
     ) -> None:
-        self._level = level
         self._store = store
         self._repeat = repeat
         self._doubt = doubt
@@ -109,7 +106,7 @@ class ItemReads:
             if not actor.is_copy:
                 read = "items", actor.key, request.collection, page.start, page.end
                 seen = checksum_of_items(page.items)
-                self._store.note_read(actor.slot, self._level(), read, seen, page.size)
+                self._store.note_read(actor.slot, read, seen, page.size)
             then(page)
 
     def _is_overtaken(self, turn: Turn, collection: int, page: ItemsPage) -> bool:

@@ -154,7 +154,7 @@ class ActorSchedule:
         )
         self._island.raise_level()
         for each in self._hosts.values():
-            each.host.turns.runs.level = self._island.replica.level
+            each.host.store.level = self._island.replica.level
 
     def _run_until(self, last_entry: int) -> None:
         for now in range(FAULTS_MS):

@@ -272,7 +272,7 @@ class WorkflowHost(HostProcess):
         self._code_of = code_of
         self._has_long_steps = bool(code_of(version).long_steps)
         self._processes = RayClient(ray, self)
-        self.host.turns.runs.level = island.replica.level
+        self.host.store.level = island.replica.level
         self._steps = self.host.turns.runs.steps
         self._activations = _Activations(island, runner, earlier_runner, settings.cache_bytes)
 

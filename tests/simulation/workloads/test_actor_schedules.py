@@ -58,7 +58,7 @@ def test_schedules_hold_if_each_call_counts_as_long(monkeypatch: pytest.MonkeyPa
     flush = Host.flush
 
     def with_receipts(host: Host, now: float) -> None:
-        host.turns.runs.level = LEVEL
+        host.store.level = LEVEL
         host._store_marks()
         flush(host, now)
 
