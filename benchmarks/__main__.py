@@ -224,7 +224,7 @@ def large_put(json: Json = None, trials: int = 5) -> None:
 def archive(json: Json = None, seconds: float = 30.0, per_s: int = 1000, trials: int = 3) -> None:
     """How far the archive is behind while clients write, and what it costs them.
 
-    Needs `pip install '.[test]'`, for the S3 server."""
+    Needs `pip install '.[dev]'`, for the S3 server."""
     from benchmarks.archive import measure
 
     console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden

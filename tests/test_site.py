@@ -16,6 +16,7 @@ import pytest
 
 import paxos_ray
 from tests.shown import programs
+from tests.support.extras import require
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +37,9 @@ def load(name: str) -> Any:
 @pytest.fixture(scope="module")
 def package() -> Any:
     """The package as griffe loads it for the reference."""
-    griffe = pytest.importorskip("griffe", reason="the extra `docs` is not installed")
+    require("griffe", extra="docs")
+    import griffe
+
     extensions = griffe.load_extensions(load("handles").Handles)
     return griffe.load(
         "paxos_ray", search_paths=[ROOT], extensions=extensions, allow_inspection=False

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.http.shop import Line
+from tests.support.extras import require
 
 # These checks do not apply. Pydantic converts values such as "1", and a valid request is refused if
 # its Idempotency-Key was drawn before.
@@ -28,6 +29,7 @@ parameters = { "path.key" = "open", "path.run_id" = "run" }
 
 @pytest.mark.slow
 def test_the_router_does_what_its_description_says(serve: Any, orders: Any, tmp_path: Path) -> None:
+    require("schemathesis")
     # None of these waits for a signal that is drawn, which would hold up the calls of its actor.
     web = serve(methods=["add", "count", "find", "crash", "hidden"])
     orders["ended"].add(Line(article="rope"))

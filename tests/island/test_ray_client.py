@@ -6,11 +6,11 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from tests.support.extras import require
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -22,8 +22,7 @@ PROGRAM = Path(__file__).with_name("ray_client_program.py")
 @pytest.fixture
 def address(cluster: str) -> Iterator[str]:
     """The address of a Ray Client server for the tests' cluster."""
-    if find_spec("grpc") is None:
-        pytest.skip("Ray Client needs grpcio")
+    require("grpc")
     with socket.create_server((HOST, 0)) as free:
         port = free.getsockname()[1]
 

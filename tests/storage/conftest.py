@@ -10,12 +10,14 @@ import pytest
 
 from paxos_ray.storage import archive_writer
 from tests.storage.archives import Clock
+from tests.support.extras import require
 from tests.support.s3 import s3_server
 
 
 @pytest.fixture
 def bucket(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
     """The URL of an empty bucket at a server on this machine."""
+    require("flask_cors", "moto", "s3fs")
     with s3_server(tmp_path) as variables:
         for name, value in variables.items():
             monkeypatch.setenv(name, value)

@@ -16,6 +16,18 @@ from tests.support import soon
 LIMIT_S = 60.0
 
 
+class Keys:
+    """The codes that the WebDriver standard gives to special keys. Selenium has them too, but the
+    files of tests must be importable without it."""
+
+    BACKSPACE = "\ue003"
+    TAB = "\ue004"
+    ENTER = "\ue007"
+    END = "\ue010"
+    HOME = "\ue011"
+    RIGHT = "\ue014"
+
+
 def ask(server: PageServer, path: str, /, **query: object) -> Any:
     """The reply of a JSON endpoint. Raises `HTTPError`."""
     url = f"{server.url.partition('?')[0]}{path}?{urlencode({**query, 'token': server.token})}"
@@ -29,6 +41,17 @@ def set_screen(browser: Any, width: int, height: int, theme: str = "light") -> N
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
     features = [{"name": "prefers-color-scheme", "value": theme}]
     browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
+
+
+def actions(browser: Any) -> Any:
+    """An empty chain of actions with the mouse and the keyboard."""
+    from selenium.webdriver import ActionChains  # of the extra `dev`
+
+    return ActionChains(browser)
+
+
+def press(browser: Any, *keys: str) -> None:
+    actions(browser).send_keys(*keys).perform()
 
 
 def save_picture(browser: Any, path: Path) -> None:

@@ -15,12 +15,14 @@ from paxos_ray.cli.ui import monitor
 from tests.cli.ui import made_up
 from tests.cli.ui.browsing import set_screen
 from tests.durable import outside
+from tests.support.extras import require
 from tests.support.soon import SOON_S
 
 
 @pytest.fixture(scope="module")
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     """Chromium without a window, shared by the tests of a module."""
+    require("selenium")
     program, driver = shutil.which("chromium"), shutil.which("chromedriver")
     if not (program and driver):
         assert os.environ.get("PAXOS_RAY_BROWSER") != "must", "there is no chromium or chromedriver"

@@ -7,13 +7,12 @@ from threading import Event
 from typing import Any
 
 import pytest
-from selenium.webdriver import ActionChains, Keys
 
 import paxos_ray
 from paxos_ray.cli.ui import monitor
 from paxos_ray.cli.ui.live import live_endpoints
 from paxos_ray.cli.ui.server import PageServer
-from tests.cli.ui.browsing import LIMIT_S, ask, set_screen, text_of, until
+from tests.cli.ui.browsing import LIMIT_S, Keys, ask, press, set_screen, text_of, until
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
@@ -92,10 +91,6 @@ def test_an_older_coordinator_has_no_events(shop: Any, server: PageServer) -> No
     shop.events = fail
     reply = overview(server, "healthy")
     assert "renew it" in reply["events_problem"] and reply["safety"]["verdict"] == "unknown"
-
-
-def press(browser: Any, *keys: str) -> None:
-    ActionChains(browser).send_keys(*keys).perform()
 
 
 def follow(browser: Any, link: str) -> None:

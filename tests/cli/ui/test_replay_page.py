@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from selenium.webdriver import ActionChains, Keys
 
 from paxos_ray.cli.ui.replay import replay_endpoints
 from paxos_ray.cli.ui.server import PageServer
@@ -18,7 +17,7 @@ from paxos_ray.simulation.schedules.plan import RATES, draw
 from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.world.base import CitizenSettings
 from paxos_ray.simulation.world.network import NetworkConditions
-from tests.cli.ui.browsing import set_screen, text_of, until
+from tests.cli.ui.browsing import Keys, actions, press, set_screen, text_of, until
 from tests.recording.resealing import resealed
 from tests.recording.stories import record
 
@@ -65,10 +64,6 @@ def opened(browser: Any, *places: Path) -> Iterator[None]:
 
 def see(browser: Any, selector: str, text: str) -> None:
     until(browser, lambda: text in text_of(browser, selector))
-
-
-def press(browser: Any, *keys: str) -> None:
-    ActionChains(browser).send_keys(*keys).perform()
 
 
 def search(browser: Any, query: str) -> None:
@@ -137,7 +132,7 @@ def test_jumping_playing_and_reading_a_message(browser: Any, tmp_path: Path) -> 
             return [Math.round(x), Math.round(y)];""",
             arrow,
         )
-        mouse = ActionChains(browser)
+        mouse = actions(browser)
         mouse.w3c_actions.pointer_action.move_to_location(*tip).click()
         mouse.perform()
         see(browser, "#details h2", "b1 asks c2 for its vote in an election")
