@@ -23,6 +23,7 @@ from hypothesis import HealthCheck, Phase, settings
 from ray._private import auto_init_hook
 
 from paxos_ray.machines.pickling import user_modules
+from tests.support import gate_parts
 from tests.support.bytecode import compile_share
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
@@ -103,6 +104,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--embedded", action="store_true", help="replace test islands by embedded islands"
     )
+    parser.addoption(
+        "--part", choices=list(gate_parts.PARTS), help="run only this part of the gate's tests"
+    )
 
 
 def names_files(config: pytest.Config) -> bool:
@@ -124,6 +128,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.import_plugin("tests.support.crash_stacks")
     if config.getoption("embedded"):
         config.pluginmanager.import_plugin("tests.support.embedded")
+    if config.getoption("part"):
+        config.pluginmanager.register(gate_parts)
     if names_files(config) and config.option.markexpr == QUICK:
         if not any(QUICK in str(argument) for argument in config.invocation_params.args):
             config.option.markexpr = ""

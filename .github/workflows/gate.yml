@@ -1,5 +1,6 @@
-# Runs the gate on each change. The gate installs the newest Ray, so the weekly run shows whether a
-# new release of Ray has broken the package.
+# Runs the gate's default steps on each change, and all steps once a week or when started by hand, as
+# before a release. The gate installs the newest Ray, so the weekly run shows whether a new release
+# of Ray has broken the package.
 name: gate
 
 on:
@@ -25,7 +26,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        half: [code, platforms]
+        half: >-
+          ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
+          && '["code"]' || '["code", "platforms"]') }}
     # The gate installs Debian's packages, and makes network namespaces as root.
     container:
       image: node:22-bookworm

@@ -1,0 +1,44 @@
+"""The steps of the gate together run all slow tests."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.support.gate_parts import PARTS, TESTS, part_of, parts_in
+
+GATE = TESTS.parent / ".ci" / "run"
+
+
+@pytest.mark.skipif(not GATE.exists(), reason="the source distribution lacks the gate")
+def test_the_gate_runs_each_part_in_one_of_its_steps() -> None:
+    script = GATE.read_text()
+    (steps,) = re.findall(r"^steps=\(([^)]*)\)", script, re.MULTILINE)
+    assert sorted(steps.split()) == sorted(re.findall(r"^step_(\w+)\(\)", script, re.MULTILINE))
+    assert sorted(re.findall(r"--part (\w+)", script)) == sorted(PARTS)
+
+
+def test_each_entry_names_tests_that_exist() -> None:
+    """After a renaming, the default run could otherwise lose its upgrade or its partition."""
+    for entries in PARTS.values():
+        for entry in entries:
+            file, _, test = entry.partition("::")
+            assert (TESTS / file).exists(), entry
+            if test:
+                assert f"def {test.partition('[')[0]}(" in (TESTS / file).read_text(), entry
+
+
+@pytest.mark.parametrize(
+    ("test", "part"),
+    [
+        ("cluster/test_healing.py::test_the_leader_is_cut_off_with_a_client", "live"),
+        ("cluster/test_healing.py::test_the_leader_is_cut_off_with_a_client[1]", "live"),
+        ("cluster/test_healing.py::test_the_leader_is_cut_off_with_a_client_twice", "clusters"),
+        ("released/test_pipelines.py::test_stored_runs_go_on[0.14.0]", "slow"),
+        ("cluster_files/test_new.py::test_new", "slow"),
+    ],
+)
+def test_the_narrowest_entry_decides_and_its_file_is_collected(test: str, part: str) -> None:
+    assert part_of(test) == part
+    assert part in parts_in(test.partition("::")[0])
