@@ -35,9 +35,10 @@ from paxos_ray import own_release  # noqa: E402
 
 own_release.keep()
 
-from paxos_ray import released_names  # noqa: E402, F401 - lets pickles of earlier releases load
+# Importing `released_names` lets the pickles of earlier releases load.
+from paxos_ray import lazy, released_names  # noqa: E402, F401
 
-if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
+if TYPE_CHECKING:  # `lazy` imports each public name at its first use, so Ray only if needed
     from paxos_ray.client.flow_control import Backlog as Backlog
     from paxos_ray.client.gather import gather as gather
     from paxos_ray.client.gather import wait as wait
@@ -236,99 +237,10 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists, for type checkers
     from paxos_ray.wire.urls import redact_url as redact_url
     from paxos_ray.wire.version import __version__ as __version__
 
-_WHERE = {
-    "client.streams.event_buffer": "Change",
-    "client.flow_control": "Backlog",
-    "client.gather": "gather wait wait_async",
-    "client.reads.read_batches": "Consistency",
-    "client.response": "Response",
-    "core.government": "Citizen Government",
-    "core.position": "Position Promise",
-    "durable.activity": "HostActivity MethodStats RunningTurn",
-    "durable.actors": "Actors",
-    "durable.checking.api": "CallProblem RunCheck check_runs",
-    "durable.collections.dict": "DurableDict",
-    "durable.collections.list": "DurableList",
-    "durable.context": "ActorContext",
-    "durable.handles": "ActorHandle",
-    "durable.hosted": "hosted",
-    "durable.inspection": "ActorInspection ActorTimer StoredCollection StoredObject WaitingMessage",
-    "durable.limits": "Limit",
-    "durable.source.options": "Source",
-    "durable.status": "ActorsStatus HostStatus LimitStatus RetentionStatus",
-    "durable.tenant_key": "TenantKey",
-    "durable.transient": "transient",
-    "durable.typed_methods": "typed_method",
-    "durable.workflows.api": "StepCaller step workflow",
-    "durable.workflows.stored": "Stored",
-    "durable.workflow_contexts": "RunContext StepContext",
-    "durable.workflows.moves": "RunMove",
-    "durable.workflows.reports": "RunEvent RunHistory RunOutput RunStatus RunStep StepAttempt",
-    "durable.workflows.run": "Run RunFollower",
-    "embedding.embed": "embed",
-    "handles.messages": "DeadMessage Messages",
-    "handles.holding": "Holding",
-    "handles.barrier": "Barrier Inside",
-    "handles.counter": "Counter",
-    "handles.election": "Election",
-    "handles.large_map": "LargeMap",
-    "handles.leader_watch": "Leader Observation",
-    "handles.local_answer": "LocalAnswer",
-    "handles.local_copy": "LocalCopy",
-    "handles.list": "List",
-    "handles.locks": "Lock Semaphore",
-    "handles.log_stream": "Stream",
-    "handles.map": "Map",
-    "handles.objects": "Handle typed",
-    "handles.queue": "Queue Taken",
-    "handles.sequence": "Sequence",
-    "handles.set": "Set",
-    "handles.shares": "Share",
-    "handles.typed": "UnreadableValue",
-    "handles.watch": "Watch",
-    "island.archive": "archived",
-    "island.island": "Island attach",
-    "island.launch": "launch restore",
-    "island.ray_cluster": "Cluster NoCluster Task TaskFailed connected embedded start",
-    "island.recovery": "prospect recover",
-    "island.recovery_plan": "Missing Prospect Survivor",
-    "island.status": "ArchiveStatus CitizenStatus IslandStatus NodeStatus",
-    "island.stored_islands": "StoredFile StoredIsland erase stored_islands",
-    "machines.values.checks": "Duration",
-    "machines.context": "Context context",
-    "machines.errors": (
-        "AlreadyDeployed CannotSnapshot ClassNeeded ConfiguredOtherwise ConstantChanged "
-        "IdempotencyConflict InvalidArguments InvalidClass MachineError NestedCall NoContext "
-        "NotHeld OperationFailed OutOfRange QueryWrites QueueFull RemoteTraceback TooLarge "
-        "TooManyKeys UnknownMethod UnknownObject WrongKind WrongValue "
-        "DoNotRetry RunCancelled TurnCancelled UnknownActor UnknownRun WrongRunState "
-        "CircularCall HandleLost HostCrashed IslandHeld MigrationChanged MigrationFailed "
-        "ActorErased IslandFull TooManyMessages"
-    ),
-    "machines.replica.log_entries": "LogEntry LogOperation",
-    "machines.classes.decorators": "query replicated shrinks",
-    "storage.archive": "ArchivedSpan",
-    "storage.backup": "Backup",
-    "transport.object_refs": "NestedObjectRef",
-    "transport.ray_calls": "islands",
-    "wire.errors": (
-        "CannotRecord ClusterTooSmall EntryGone EventsGone FewCitizens InvalidArgument "
-        "IslandError IslandReplaced IslandShutDown MissingFiles NameTaken NoQuorum NotAdmitted "
-        "NotDeterministic NotEnoughCitizens NotStored OutcomeUnknown Overloaded PaxosError "
-        "ProcessForked RayNotInitialised RecoveryRefused SecretNeeded SharedDisk SharedNodes "
-        "ShortRetention StorageError Superseded TimedOut TimersPending UnknownIsland "
-        "UnsupportedRay UpgradeNeeded ValueLost ValuesMissing WrongSecret WrongVersion"
-    ),
-    "wire.reports": "Divergence",
-    "wire.settings": "Autoscale Limits",
-    "wire.events": "IslandEvent",
-    "wire.version": "__version__",
-    "wire.urls": "redact_url",
-}
-_MODULES = {name: module for module, names in _WHERE.items() for name in names.split()}
+    def __getattr__(name: str) -> Any: ...
 
-if not TYPE_CHECKING:  # they know what is public by `import … as …`
-    __all__ = sorted(_MODULES)
+
+lazy.export(requires="paxos_ray.system")  # that module raises a clear error on Windows
 
 
 def _prepare_ray_for_source() -> None:
@@ -340,15 +252,3 @@ def _prepare_ray_for_source() -> None:
 
 
 import_module("paxos_ray.durable.source").before_import.append(_prepare_ray_for_source)
-
-
-def __getattr__(name: str) -> Any:
-    """Import a public name when it is first used. So programs that only use the core do not import
-    Ray."""
-    module = _MODULES.get(name)
-    if module is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    import_module(f"{__name__}.system")  # raises a clear error on Windows
-    value = getattr(import_module(f"{__name__}.{module}"), name)
-    globals()[name] = value
-    return value

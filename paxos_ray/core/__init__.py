@@ -2,14 +2,14 @@
 
 from typing import TYPE_CHECKING
 
-from paxos_ray.core.lazy import lazy_names
+from paxos_ray import lazy
 
 # Positions are pickled by this module. If it is not loaded, cloudpickle copies the class instead.
 from paxos_ray.core.promise import Ballot as Ballot
 from paxos_ray.core.promise import Position as Position
 from paxos_ray.core.promise import Promise as Promise
 
-if TYPE_CHECKING:  # the names that `_WHERE` lists
+if TYPE_CHECKING:  # `lazy` imports each of these when it is first used
     from paxos_ray.core.government import Citizen as Citizen
     from paxos_ray.core.government import Government as Government
     from paxos_ray.core.legislator import Legislator as Legislator
@@ -21,13 +21,4 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.core.messages import Reply as Reply
     from paxos_ray.core.messages import Request as Request
 
-_WHERE = {
-    "government": "Citizen Government",
-    "legislator": "Legislator",
-    "log": "Entry",
-    "messages": "Envelope Outcome Pulse Receipt Reply Request",
-}
-
-if not TYPE_CHECKING:
-    __all__ = ["Ballot", "Position", "Promise"]
-    __getattr__ = lazy_names(globals(), _WHERE)
+lazy.export()

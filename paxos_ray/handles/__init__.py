@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING
 
-from paxos_ray.core.lazy import lazy_names
+from paxos_ray import lazy
 
-if TYPE_CHECKING:  # the names that `_WHERE` lists
+if TYPE_CHECKING:  # `lazy` imports each of these when it is first used
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.determinism import warn_if_not_deterministic as warn_if_not_deterministic
     from paxos_ray.handles.election import Election as Election
@@ -24,20 +24,4 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.handles.set import Set as Set
     from paxos_ray.handles.shares import Share as Share
 
-_WHERE = {
-    "barrier": "Barrier",
-    "determinism": "warn_if_not_deterministic",
-    "election": "Election",
-    "large_map": "LargeMap",
-    "list": "List",
-    "locks": "Lock Semaphore",
-    "map": "Map",
-    "objects": "Handle deploy find list_objects retire upgrade",
-    "queue": "Queue",
-    "sequence": "Sequence",
-    "set": "Set",
-    "shares": "Share",
-}
-
-if not TYPE_CHECKING:
-    __getattr__ = lazy_names(globals(), _WHERE)
+lazy.export()

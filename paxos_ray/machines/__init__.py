@@ -6,7 +6,7 @@ Pure and deterministic, like the core: the same entries give the same state in e
 
 from typing import TYPE_CHECKING
 
-from paxos_ray.core.lazy import lazy_names
+from paxos_ray import lazy
 from paxos_ray.machines.classes.decorators import query as query
 from paxos_ray.machines.classes.decorators import replicated as replicated
 
@@ -16,7 +16,7 @@ from paxos_ray.machines.context import Event as Event
 from paxos_ray.machines.context import Reading as Reading
 from paxos_ray.machines.context import context as context
 
-if TYPE_CHECKING:  # the names that `_WHERE` lists
+if TYPE_CHECKING:  # `lazy` imports each of these when it is first used
     from paxos_ray.machines.classes.results import value_of as value_of
     from paxos_ray.machines.errors import AlreadyDeployed as AlreadyDeployed
     from paxos_ray.machines.errors import CannotSnapshot as CannotSnapshot
@@ -86,39 +86,4 @@ if TYPE_CHECKING:  # the names that `_WHERE` lists
     from paxos_ray.machines.standard.sequence import Sequence as Sequence
     from paxos_ray.machines.standard.set import Set as Set
 
-_WHERE = {
-    "standard.barrier": "Barrier",
-    "standard.counter": "Counter",
-    "standard.election": "Election",
-    "errors": (
-        "AlreadyDeployed CannotSnapshot ClassNeeded ConfiguredOtherwise InvalidArguments "
-        "InvalidClass InvalidSnapshot MachineError Malformed NoContext NotHeld OperationFailed "
-        "QueryWrites QueueFull RemoteTraceback TooLarge UnknownMethod UnknownObject WrongKind "
-        "WrongValue from_reply"
-    ),
-    "replica.log_entries": "LogEntry LogOperation read_entry",
-    "replica.kinds": "KINDS STANDARD",
-    "level": "FIRST LEVEL",
-    "standard.list": "List",
-    "standard.lock": "Lock",
-    "machine": "Alarmed Change Listener Machine",
-    "standard.map": "Map",
-    "operations": (
-        "Batch Open Operation Pass decode encode_batch encode_close encode_open encode_pass "
-        "encode_raise encode_runs"
-    ),
-    "classes.results": "value_of",
-    "standard.queue": "Queue",
-    "replica.replica": "Applied Replica",
-    "replies": (
-        "ACKNOWLEDGED ERROR EXPIRED GAP OK RAISED RESULT Reply Status decode_replies encode_replies"
-    ),
-    "standard.semaphore": "Semaphore",
-    "standard.sequence": "Sequence",
-    "standard.set": "Set",
-    "standard.base": "Standard",
-}
-
-if not TYPE_CHECKING:
-    __all__ = ["Context", "Event", "Reading", "context", "query", "replicated"]
-    __getattr__ = lazy_names(globals(), _WHERE)
+lazy.export()
