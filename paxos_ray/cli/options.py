@@ -14,6 +14,9 @@ from typing_extensions import override
 
 import paxos_ray
 
+TIMEOUT_S = 30.0
+"""The default of `--timeout`, for a command whose work is not known to take long."""
+
 # `1,000` is refused, because it means 1 in some countries.
 _INTEGER = re.compile(r"[-+]?\d+(_\d+)*")
 _NEGATIVE = re.compile(r"-\.?\d")
@@ -53,6 +56,31 @@ def path(kind: Literal["file", "directory", "any"], exists: bool = False) -> Cal
     return parse
 
 
+def number(name: str, help: str, least: int = 1, most: int | None = None) -> Any:
+    """An option for an integer from `least` to `most`."""
+    return typer.Option(name, min=least, max=most, metavar="NUMBER", help=help)
+
+
+def time_limit(help: str) -> Any:
+    """The option `--timeout`, with the help that says what it limits."""
+    return typer.Option("--timeout", min=0.1, metavar="SECONDS", help=help)
+
+
+def json_lines(each: str) -> Any:
+    """The option `--json` of a command that prints many lines. `each` ends its help."""
+    return typer.Option("--json", help=f"Print one line of JSON {each}.")
+
+
+def yes_flag(help: str) -> Any:
+    """The option `--yes` of a command that asks before it acts."""
+    return typer.Option("--yes", "-y", help=help)
+
+
+def storage_directory(help: str) -> Any:
+    """The option `--storage`, with the help that says what the command does there."""
+    return typer.Option("--storage", metavar="DIR", help=help)
+
+
 Address = Annotated[str | None, typer.Option("--address", metavar="ADDRESS", help=_ADDRESS_HELP)]
 ClusterAddress = Annotated[
     str | None, typer.Option("--address", metavar="ADDRESS", help=_CLUSTER_HELP)
@@ -66,17 +94,21 @@ Record = Annotated[
         help="Record the input and output of each citizen below this directory, on its node.",
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
-JsonLines = Annotated[bool, typer.Option("--json", help="Print one line of JSON for each.")]
-Timeout = Annotated[
-    float, typer.Option("--timeout", min=0.1, metavar="SECONDS", help="The maximum time to wait.")
+SecretFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--secret-file",
+        metavar="FILE",
+        parser=path("file", exists=True),
+        help="A file with the secret of the island, at least 16 bytes. By default the variable "
+        "PAXOS_RAY_SECRET is used, if it is set.",
+    ),
 ]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
+JsonLines = Annotated[bool, json_lines("for each")]
+Timeout = Annotated[float, time_limit("The maximum time to wait.")]
+Yes = Annotated[bool, yes_flag("Do not ask for confirmation.")]
 IslandName = Annotated[str, typer.Argument(metavar="ISLAND", help="The name of the island.")]
-
-
-def number(name: str, help: str, least: int = 1, most: int | None = None) -> Any:
-    """An option for an integer from `least` to `most`."""
-    return typer.Option(name, min=least, max=most, metavar="NUMBER", help=help)
 
 
 class TakesNumbers(TyperCommand):

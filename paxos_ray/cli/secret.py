@@ -4,26 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, TypeVar
-
-import typer
+from typing import TypeVar
 
 import paxos_ray
-from paxos_ray.cli import folders, options
+from paxos_ray.cli import folders
 from paxos_ray.cli.encodings import decode_with_bom
 
 T = TypeVar("T")
-
-SecretFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--secret-file",
-        metavar="FILE",
-        parser=options.path("file", exists=True),
-        help="A file with the secret of the island, at least 16 bytes. By default the variable "
-        "PAXOS_RAY_SECRET is used, if it is set.",
-    ),
-]
 
 _candidates: list[bytes] = []
 

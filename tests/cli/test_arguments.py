@@ -13,6 +13,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Island
 from paxos_ray.cli.commands import islands, recovery
+from paxos_ray.cli.option_groups import expanded
 
 
 @pytest.mark.slow
@@ -78,7 +79,7 @@ def test_wrong_usage_exits_with_2(program: Any, arguments: list[str]) -> None:
 def test_a_command_has_the_same_timeout_as_the_function_it_calls(
     command: Callable[..., None], called: Callable[..., Any]
 ) -> None:
-    default = inspect.signature(command).parameters["timeout"].default
+    default = inspect.signature(expanded(command)).parameters["timeout"].default
     assert default == inspect.signature(called).parameters["timeout_s"].default
 
 

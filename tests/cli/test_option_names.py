@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,7 +13,7 @@ from paxos_ray.cli.app import app
 
 def unnamed_options(command: Any, path: str) -> Iterator[str]:
     if command.callback is not None:
-        declared = get_params_from_function(inspect.unwrap(command.callback))
+        declared = get_params_from_function(command.callback)
         for each in command.params:
             if each.param_type_name == "option":
                 if not getattr(declared[each.name].default, "param_decls", None):

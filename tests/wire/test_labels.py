@@ -7,7 +7,7 @@ import pytest
 import typer
 
 from paxos_ray import InvalidArgument
-from paxos_ray.cli.commands.islands import parse_selector
+from paxos_ray.cli.commands.launch_options import parse_selector
 from paxos_ray.wire.labels import checked_selector, selects
 
 

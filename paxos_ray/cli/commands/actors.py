@@ -10,11 +10,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
-from typer.core import TyperGroup
-from typing_extensions import override
 
 from paxos_ray.cli import cluster, folders, secret
-from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import (
     ActorKey,
     Group,
@@ -30,7 +27,7 @@ from paxos_ray.cli.commands.actor_lookup import (
     within,
 )
 from paxos_ray.cli.commands.actor_output import inspection_json, inspection_lines, show_activity
-from paxos_ray.cli.commands.data import (
+from paxos_ray.cli.commands.values import (
     Arguments,
     Exact,
     IdempotencyKey,
@@ -41,14 +38,13 @@ from paxos_ray.cli.commands.data import (
     value_json,
     value_text,
 )
-from paxos_ray.cli.commands.limits import limit
-from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
+from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
+    TIMEOUT_S,
     Address,
     IslandName,
     Json,
     JsonLines,
-    TakesNumbers,
     Timeout,
     integer,
     number,
@@ -77,25 +73,8 @@ if TYPE_CHECKING:
 _PAGE_ITEMS = 200
 
 
-class _ListsByDefault(TyperGroup):
-    """Reads `actors ISLAND` as `actors ls ISLAND`. With a second word, the first is a command."""
-
-    @override
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        if args and args[0] not in (*self.commands, *ctx.help_option_names):
-            if len(args) == 1 or args[0].startswith("-") or args[1].startswith("-"):
-                args = ["ls", *args]
-        rest: list[str] = super().parse_args(ctx, args)
-        return rest
-
-
-app = registration.new_app(
-    "actors", "Use durable actors. With only an island, list them.", exit_codes(), _ListsByDefault
-)
-
-
 def ls(
-    name: IslandName, address: Address = None, timeout: Timeout = 30.0, as_json: Json = False
+    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
 ) -> None:
     """List the groups of durable actors, with their hosts and messages."""
     with cluster.running(address):
@@ -124,7 +103,7 @@ def keys(
     key_type: OfType = KeyType.TEXT,
     count: Annotated[int | None, number("--count", "Print at most this many keys.")] = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """List the keys of the actors that exist.
@@ -152,7 +131,7 @@ def inspect(
     actor: Key,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Show the attributes, running turn, run, timers and waiting messages of an actor.
@@ -191,7 +170,7 @@ def items(
     count: Annotated[int | None, number("--count", "Print at most this many items.")] = None,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """List the items of an actor's DurableList or DurableDict, each with its index or key."""
@@ -243,7 +222,7 @@ def call(
     key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
@@ -280,7 +259,7 @@ def send(
     key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
@@ -308,7 +287,7 @@ def cancel(
     actor: Key,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Stop the method that an actor runs. Print 1 if there was one, else 0.
@@ -330,7 +309,7 @@ def drop(
     id: Annotated[str, typer.Argument(metavar="ID", help="The id that `inspect` shows.")],
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Delete a message that waits for an actor."""
@@ -353,7 +332,7 @@ def delete(
     ] = False,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Delete an actor and its timers. Print 1 if it existed, else 0.
@@ -414,10 +393,3 @@ def scale(
         print_json({"island": name, **actors_json(status)})
     else:
         print_table(f"{name}: durable actors", actors_table([status]))
-
-
-registration.add(app, ls)
-registration.add(app, keys)
-registration.add(app, activity)
-for _command in (inspect, items, call, send, cancel, drop, delete, erase, scale, limit):
-    registration.add(app, _command, cls=TakesNumbers)

@@ -9,8 +9,16 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import islands
-from paxos_ray.cli.commands.quota import QuotaOption, parse_size
-from paxos_ray.cli.options import Address, ClusterAddress, IslandName, Json, Record, Timeout
+from paxos_ray.cli.commands.launch_options import LaunchOptions
+from paxos_ray.cli.option_groups import After
+from paxos_ray.cli.options import (
+    TIMEOUT_S,
+    Address,
+    IslandName,
+    Json,
+    Timeout,
+    storage_directory,
+)
 from paxos_ray.cli.output.render import cell, fields_json, print_json, print_table, say, table
 
 
@@ -77,18 +85,12 @@ def restore(
         str,
         typer.Argument(metavar="BACKUP", help="The path or the URL of a backup or an archive."),
     ],
-    citizens: islands.Citizens = 3,
-    record: Record = None,
+    options: LaunchOptions,
     storage: Annotated[
         str | None,
-        typer.Option(
-            "--storage",
-            metavar="DIR",
-            help="Store the island in this directory, on the disks of its nodes.",
-        ),
+        storage_directory("Store the island in this directory, on the disks of its nodes."),
+        After("record"),
     ] = None,
-    storage_sync: islands.StorageSync = True,
-    storage_shared: islands.StorageShared = False,
     at: Annotated[
         str | None,
         typer.Option(
@@ -97,15 +99,8 @@ def restore(
             help="The point to restore from an archive: a time such as '2026-01-31 15:00', or a "
             "position of the log such as 5/17. By default the latest.",
         ),
+        After("storage_shared"),
     ] = None,
-    archive: islands.Archive = None,
-    keep: islands.Keep = 7.0,
-    address: ClusterAddress = None,
-    timeout: Timeout = 120.0,
-    as_json: Json = False,
-    lines: islands.Lines = True,
-    ports: islands.Ports = None,
-    quota: QuotaOption = None,
     accept_loss: Annotated[
         bool,
         typer.Option(
@@ -113,6 +108,7 @@ def restore(
             help="Continue even if archived calls that once succeeded fail now, for example "
             "because a module has changed, or if the backup lacks rows.",
         ),
+        After("quota"),
     ] = False,
     hold: Annotated[
         bool | None,
@@ -122,34 +118,27 @@ def restore(
             help="Start no hosts, timers or messages until `release`, to look at the past. "
             "Without either option they start, with a warning if any are pending.",
         ),
+        After("accept_loss"),
     ] = None,
-    label_selector: islands.LabelSelector = None,
 ) -> None:
     """Launch an island from a backup or an archive.
 
     Otherwise this works like `launch`; see its help. No island of this name may be running. Open
     only backups that you trust: they can run code.
     """
-    options = {
-        "from_backup": source,
-        "at": at,
-        "accept_loss": accept_loss,
-        "hold": hold,
-        "record": record,
-        "quota_bytes": parse_size(quota),
-        "label_selector": islands.parse_selector(label_selector),
-        "storage": storage,
-        "storage_sync": storage_sync,
-        "storage_shared": storage_shared,
-        **islands.archive_options(archive, keep),
-        **islands.line_options(lines, ports),
-        "timeout_s": timeout,
-    }
-    islands.run(name, citizens, options, address, as_json)
+    islands.launch_and_show(
+        name,
+        options,
+        storage=storage,
+        from_backup=source,
+        at=at,
+        accept_loss=accept_loss,
+        hold=hold,
+    )
 
 
 def release(
-    name: IslandName, address: Address = None, timeout: Timeout = 30.0, as_json: Json = False
+    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
 ) -> None:
     """Start the hosts, timers and messages of an island that was restored with --hold.
 

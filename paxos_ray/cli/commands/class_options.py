@@ -7,12 +7,12 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
 import paxos_ray
-from paxos_ray.cli.commands.data import parse_argument
+from paxos_ray.cli.commands.values import parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
 
 if TYPE_CHECKING:
@@ -29,30 +29,60 @@ Keywords = Annotated[
     list[str] | None,
     typer.Option("--kwarg", metavar="NAME=VALUE", help="A keyword argument of the constructor."),
 ]
-Migrate = Annotated[
-    str | None,
-    typer.Option(
-        "--migrate", metavar="MODULE:NAME", help="A migration, or a list or a dict of them."
-    ),
-]
-Correction = Annotated[
-    bool, typer.Option("--correction", help="The migration replaces the one of its name.")
-]
-Downgrade = Annotated[
-    bool, typer.Option("--downgrade", help="The class was deployed before, and comes back.")
-]
-Include = Annotated[
-    list[str] | None,
-    typer.Option("--include", metavar="PATTERN", help="A further module, file or folder."),
-]
-Exclude = Annotated[
-    list[str] | None,
-    typer.Option("--exclude", metavar="PATTERN", help="A file or folder to leave out."),
-]
-Shared = Annotated[
-    list[str] | None,
-    typer.Option("--shared", metavar="MODULE", help="A module that cannot run twice in a process."),
-]
+
+
+class SourceOptions(NamedTuple):
+    """The options that choose the files of an application: see `option_groups`."""
+
+    include: Annotated[
+        list[str] | None,
+        typer.Option("--include", metavar="PATTERN", help="A further module, file or folder."),
+    ] = None
+    exclude: Annotated[
+        list[str] | None,
+        typer.Option("--exclude", metavar="PATTERN", help="A file or folder to leave out."),
+    ] = None
+    shared: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--shared", metavar="MODULE", help="A module that cannot run twice in a process."
+        ),
+    ] = None
+
+    def applied_to(self, stored: Source) -> Source:
+        """The `stored` options, in which each given list replaces its own. An empty word clears
+        it."""
+        return paxos_ray.Source(
+            include=filter(None, self.include or stored.include),
+            exclude=filter(None, self.exclude or stored.exclude),
+            shared=filter(None, self.shared or stored.shared),
+        )
+
+
+class MigrationOptions(NamedTuple):
+    """The options that say how the new class follows the old one: see `option_groups`."""
+
+    migrate: Annotated[
+        str | None,
+        typer.Option(
+            "--migrate", metavar="MODULE:NAME", help="A migration, or a list or a dict of them."
+        ),
+    ] = None
+    correction: Annotated[
+        bool, typer.Option("--correction", help="The migration replaces the one of its name.")
+    ] = False
+    downgrade: Annotated[
+        bool, typer.Option("--downgrade", help="The class was deployed before, and comes back.")
+    ] = False
+
+    def arguments(self, redact: Callable[[str], str] = str) -> dict[str, Any]:
+        """The keyword arguments for a deployment or its check. Raises `CommandError` if the
+        migration cannot be `imported`."""
+        return {
+            "migrate": None if self.migrate is None else imported(self.migrate, redact),
+            "correction": self.correction,
+            "downgrade": self.downgrade,
+        }
 
 
 def parse_keywords(keywords: list[str] | None, exact: bool) -> dict[str, Any]:
@@ -64,17 +94,6 @@ def parse_keywords(keywords: list[str] | None, exact: bool) -> dict[str, Any]:
             raise typer.BadParameter("write NAME=VALUE, once for each name.", param_hint="--kwarg")
         kwargs[name] = parse_argument(value, exact)
     return kwargs
-
-
-def source_with(
-    stored: Source, include: list[str] | None, exclude: list[str] | None, shared: list[str] | None
-) -> Source:
-    """The `stored` options, in which each given list replaces its own. An empty word clears it."""
-    return paxos_ray.Source(
-        include=filter(None, include or stored.include),
-        exclude=filter(None, exclude or stored.exclude),
-        shared=filter(None, shared or stored.shared),
-    )
 
 
 def imported(name: str, redact: Callable[[str], str] = str) -> Any:

@@ -7,13 +7,17 @@ from typing import Annotated, Any, Literal
 import typer
 
 from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.commands import registration
 from paxos_ray.cli.exact import LARGE_BITS
-from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
-from paxos_ray.cli.options import Address, IslandName, Json, TakesNumbers, Timeout, integer
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import (
+    TIMEOUT_S,
+    Address,
+    IslandName,
+    Json,
+    Timeout,
+    integer,
+)
 from paxos_ray.cli.output.render import print_json, print_line
-
-app = registration.new_app("counter", "Increment and read replicated counters.", exit_codes())
 
 CounterName = Annotated[str, typer.Argument(metavar="COUNTER", help="The name of the counter.")]
 
@@ -25,7 +29,7 @@ def increment(
         int, typer.Argument(metavar="N", help="The amount; may be negative.", parser=integer())
     ] = 1,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Increment a counter exactly once, and print its new value."""
@@ -38,7 +42,7 @@ def value(
     name: IslandName,
     counter: CounterName,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     eventual: Annotated[
         bool,
@@ -59,10 +63,6 @@ def value(
         message = f"island {name!r} has no counter {counter!r}: it was never incremented"
         raise CommandError(message, Exit.REFUSED)
     _print(name, counter, result, as_json)
-
-
-registration.add(app, increment, cls=TakesNumbers)
-registration.add(app, value)
 
 
 def _print(island: str, counter: str, value: int, as_json: bool) -> None:

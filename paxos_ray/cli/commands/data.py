@@ -2,17 +2,35 @@
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
-from paxos_ray.cli.commands import registration
-from paxos_ray.cli.exact import decode, encode, is_json
-from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
-from paxos_ray.cli.options import Address, IslandName, Json, TakesNumbers, Timeout, number
+from paxos_ray.cli.commands.values import (
+    Arguments,
+    Exact,
+    IdempotencyKey,
+    MethodName,
+    parse_argument,
+    parse_value,
+    print_result,
+    result_of,
+    value_json,
+    value_text,
+)
+from paxos_ray.cli.exact import is_json
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import (
+    TIMEOUT_S,
+    Address,
+    IslandName,
+    Json,
+    Timeout,
+    json_lines,
+    number,
+    time_limit,
+)
 from paxos_ray.cli.output.advice import quoted_command
 from paxos_ray.cli.output.render import (
     cell,
@@ -26,12 +44,8 @@ from paxos_ray.cli.output.render import (
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
-    from paxos_ray import Change, Island, Response
+    from paxos_ray import Change, Island
 
-maps = registration.new_app("map", "Use replicated maps.", exit_codes())
-queues = registration.new_app("queue", "Use replicated queues.", exit_codes())
-
-_CONSTANTS = ("true", "false", "null", "none", "nan", "inf", "infinity")
 
 MapName = Annotated[str, typer.Argument(metavar="MAP", help="The name of the map.")]
 QueueName = Annotated[str, typer.Argument(metavar="QUEUE", help="The name of the queue.")]
@@ -40,66 +54,6 @@ DeadId = Annotated[
 ]
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 Value = Annotated[str, typer.Argument(metavar="VALUE", help="The value: text, unless --exact.")]
-MethodName = Annotated[str, typer.Argument(metavar="METHOD", help="The name of its method.")]
-Arguments = Annotated[
-    list[str] | None,
-    typer.Argument(metavar="ARGUMENTS…", help="Its arguments: text, unless --exact."),
-]
-IdempotencyKey = Annotated[
-    str | None,
-    typer.Option(
-        "--idempotency-key",
-        metavar="TEXT",
-        help="Make it safe to repeat: within an hour, only one call with this key is applied.",
-    ),
-]
-Exact = Annotated[
-    bool,
-    typer.Option(
-        "--exact",
-        help='Read values as JSON: 5, true, [1, "a"]. Types that JSON lacks are written as --json '
-        'prints them, such as {"tuple": [1, 2]}.',
-    ),
-]
-
-
-# -- values ----------------------------------------------------------------------------------
-
-
-def _parse_value(text: str, exact: bool) -> Any:
-    """Parse a value that the user has typed."""
-    if not exact:
-        return text
-    try:
-        return decode(json.loads(text))
-    except ValueError as error:
-        raise typer.BadParameter(
-            f"{text!r} is not a value in the format of --exact: {error}"
-        ) from None
-
-
-def parse_argument(text: str, exact: bool) -> Any:
-    """Parse one argument of a method. With `exact`, text that begins with a letter needs no quotes,
-    unless it looks like a constant of JSON or Python."""
-    is_word = text[:1].isalpha() and text.strip().lower() not in _CONSTANTS
-    return _parse_value(text, exact and not is_word)
-
-
-def value_text(value: Any) -> str:
-    """The human-readable form of a value: text as it is, all else as JSON if possible."""
-    if isinstance(value, str):
-        return value
-    return to_json(value) if is_json(value) else repr(value)
-
-
-def value_json(value: Any) -> dict[str, Any]:
-    """The value for programs. If JSON lacks a type in it, `value` is text, and `exact` has the
-    value in a form that --exact reads."""
-    if is_json(value):
-        return {"value": value}
-    return {"value": repr(value), "exact": encode(value)}
-
-
 # -- maps ------------------------------------------------------------------------------------
 
 
@@ -108,7 +62,7 @@ def get(
     map: MapName,
     key: Key,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Print the value of a key."""
@@ -136,11 +90,11 @@ def put(
     ] = None,
     exact: Exact = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Set the value of a key, and print its new version."""
-    parsed, ttl_ms = _parse_value(value, exact), None if ttl is None else round(1000 * ttl)
+    parsed, ttl_ms = parse_value(value, exact), None if ttl is None else round(1000 * ttl)
     with cluster.running(address):
         version = secret.attach(name).map(map).put(key, parsed, ttl_ms, timeout_s=timeout)
     print_result(as_json, version, island=name, map=map, key=key, version=version)
@@ -154,7 +108,7 @@ def delete(
         bool, typer.Option("--prefix", help="Delete all keys that begin with KEY.")
     ] = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Delete a key, and print how many were deleted."""
@@ -171,10 +125,8 @@ def ls(
         str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")
     ] = "",
     address: Address = None,
-    timeout: Timeout = 30.0,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print one line of JSON per key.")
-    ] = False,
+    timeout: Timeout = TIMEOUT_S,
+    as_json: Annotated[bool, json_lines("per key")] = False,
 ) -> None:
     """List the keys of a map with their values, in the order of the keys."""
     with cluster.running(address):
@@ -191,18 +143,10 @@ def watch(
     ] = "",
     count: Annotated[int | None, number("--count", "Exit after this many changes.")] = None,
     timeout: Annotated[
-        float | None,
-        typer.Option(
-            "--timeout",
-            min=0.1,
-            metavar="SECONDS",
-            help="Give up if nothing changes for this long.",
-        ),
+        float | None, time_limit("Give up if nothing changes for this long.")
     ] = None,
     address: Address = None,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print one line of JSON per change.")
-    ] = False,
+    as_json: Annotated[bool, json_lines("per change")] = False,
 ) -> None:
     """Print the changes of a map as they happen.
 
@@ -244,7 +188,7 @@ def put_item(
     ] = 0,
     exact: Exact = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
@@ -252,7 +196,7 @@ def put_item(
 
     If the queue is full, the command waits.
     """
-    parsed = _parse_value(value, exact)
+    parsed = parse_value(value, exact)
     with cluster.running(address):
         put = secret.attach(name).queue(queue).put.options(idempotency_key=idempotency_key)
         id = put(parsed, priority, timeout_s=timeout)
@@ -263,7 +207,7 @@ def take(
     name: IslandName,
     queue: QueueName,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Take an item from a queue, and print it.
@@ -285,7 +229,7 @@ def size(
     name: IslandName,
     queue: QueueName,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Print how many items a queue has."""
@@ -298,10 +242,8 @@ def dead(
     name: IslandName,
     queue: QueueName,
     address: Address = None,
-    timeout: Timeout = 30.0,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print one line of JSON per item.")
-    ] = False,
+    timeout: Timeout = TIMEOUT_S,
+    as_json: Annotated[bool, json_lines("per item")] = False,
 ) -> None:
     """List the dead items of a queue, which have failed permanently.
 
@@ -323,7 +265,7 @@ def revive(
     queue: QueueName,
     id: DeadId = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Put a dead item back into a queue, or all of them, and print how many there were."""
@@ -337,7 +279,7 @@ def drop(
     queue: QueueName,
     id: DeadId = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Delete a dead item of a queue, or all of them, and print how many there were."""
@@ -356,7 +298,7 @@ def call(
     arguments: Arguments = None,
     exact: Exact = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
@@ -374,21 +316,6 @@ def call(
         print_json({"island": name, "object": object, "method": method, **value_json(value)})
     elif value is not None:
         print_value(value_text(value))
-
-
-def result_of(
-    response: Response[Any] | paxos_ray.Run[Any], method: str, timeout: float, got_text: bool
-) -> Any:
-    """The result of a call. Raises `CommandError` if the method has raised an exception."""
-    try:
-        return response.result(timeout_s=timeout)
-    except Exception as error:
-        if not isinstance(error.__cause__, paxos_ray.RemoteTraceback):
-            raise
-        message = f"{method} raised {type(error).__name__}: {error}".removesuffix(": ")
-        if isinstance(error, TypeError) and got_text:
-            message += ". Its arguments were text: pass --exact for numbers and other values"
-        raise CommandError(message, Exit.REFUSED) from error
 
 
 def _method(island: Island, object: str, method: str) -> Any:
@@ -410,7 +337,7 @@ def _method(island: Island, object: str, method: str) -> Any:
 
 
 def objects(
-    name: IslandName, address: Address = None, timeout: Timeout = 30.0, as_json: Json = False
+    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
 ) -> None:
     """List the objects of an island, with their kinds."""
     with cluster.running(address):
@@ -422,23 +349,3 @@ def objects(
     for object, kind in sorted(found.items()):
         rows.add_row(cell(object), cell(kind))
     print_table(f"{name}: {len(found)} objects", rows)
-
-
-def print_result(as_json: bool, plain: object, **fields: Any) -> None:
-    """Print the fields as JSON, or else `plain`."""
-    if as_json:
-        print_json(fields)
-    else:
-        print_row(plain)
-
-
-for _command in (get, delete, ls):
-    registration.add(maps, _command)
-registration.add(maps, put, cls=TakesNumbers)
-registration.add(maps, watch, timeout="nothing changed within --timeout")
-registration.add(queues, put_item, "put", cls=TakesNumbers)
-registration.add(queues, take, timeout="no item came within --timeout")
-registration.add(queues, size)
-registration.add(queues, dead)
-registration.add(queues, revive)
-registration.add(queues, drop)

@@ -16,10 +16,10 @@ import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import class_options, run_check
 from paxos_ray.cli.commands.actor_lookup import Group, within
-from paxos_ray.cli.commands.class_options import imported, parse_keywords, source_with
-from paxos_ray.cli.commands.data import Exact, parse_argument
+from paxos_ray.cli.commands.class_options import imported, parse_keywords
+from paxos_ray.cli.commands.values import Exact, parse_argument
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import ClusterAddress, IslandName, Json, number
+from paxos_ray.cli.options import ClusterAddress, IslandName, Json, number, time_limit
 from paxos_ray.cli.output.render import print_json, print_row, reserve_output, say
 
 if TYPE_CHECKING:
@@ -73,13 +73,10 @@ def deploy(
     reset_env: Annotated[
         bool, typer.Option("--reset-env", help="Drop the environment of earlier deployments.")
     ] = False,
-    include: class_options.Include = None,
-    exclude: class_options.Exclude = None,
-    shared: class_options.Shared = None,
+    *,
+    source_options: class_options.SourceOptions,
     hosts: Annotated[int | None, number("--hosts", "The number of hosts; at first 2.")] = None,
-    migrate: class_options.Migrate = None,
-    correction: class_options.Correction = False,
-    downgrade: class_options.Downgrade = False,
+    migration_options: class_options.MigrationOptions,
     force: Annotated[bool, typer.Option("--force", help="Deploy even if the check fails.")] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Check and list, but change nothing.")
@@ -87,13 +84,7 @@ def deploy(
     exact: Exact = False,
     address: ClusterAddress = None,
     timeout: Annotated[
-        float | None,
-        typer.Option(
-            "--timeout",
-            min=0.1,
-            metavar="SECONDS",
-            help="The maximum time for one replay, and for the hosts.",
-        ),
+        float | None, time_limit("The maximum time for one replay, and for the hosts.")
     ] = None,
     as_json: Json = False,
 ) -> None:
@@ -123,7 +114,7 @@ def deploy(
         from paxos_ray.durable.checking.release import Release, Target
 
         new_class = imported(cls, variables.redact)
-        migrations = None if migrate is None else imported(migrate, variables.redact)
+        migration = migration_options.arguments(variables.redact)
         target = within(run_check.ANSWER_TIMEOUT_S, partial(Target, secret.attach(name), group))
         if not reset_args and (dropped := target.dropped_arguments(args, kwargs)):
             raise CommandError(
@@ -134,12 +125,10 @@ def deploy(
         release = Release(
             target,
             new_class,
-            source=source_with(target.source, include, exclude, shared),
+            source=source_options.applied_to(target.source),
             args=args,
             kwargs=kwargs,
-            migrate=migrations,
-            correction=correction,
-            downgrade=downgrade,
+            **migration,
             hosts=hosts,
             variables=variables,
             resets_environment=reset_env,

@@ -11,7 +11,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.options import Address, IslandName, Timeout
+from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Timeout, json_lines
 from paxos_ray.cli.output.events import show_event
 from paxos_ray.cli.output.render import fields_json, print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
@@ -29,10 +29,8 @@ def events(
         typer.Option("--follow", "-f", help="Also print new events, until Ctrl-C or a shutdown."),
     ] = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print one line of JSON per event.")
-    ] = False,
+    timeout: Timeout = TIMEOUT_S,
+    as_json: Annotated[bool, json_lines("per event")] = False,
 ) -> None:
     """Print what has happened to an island: failures, elections, scaling, backups and alarms.
 

@@ -20,7 +20,7 @@ from paxos_ray.cli import cluster, folders, options, secret
 from paxos_ray.cli.commands.actor_lookup import Group, KeyType, OfType
 from paxos_ray.cli.commands.class_options import imported
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import ClusterAddress, IslandName
+from paxos_ray.cli.options import ClusterAddress, IslandName, storage_directory
 from paxos_ray.cli.output.render import print_line, say
 
 if TYPE_CHECKING:
@@ -79,10 +79,7 @@ def http(
         int, typer.Option("--port", min=0, max=65535, metavar="PORT", help="With 0, any free port.")
     ] = 8000,
     storage: Annotated[
-        str | None,
-        typer.Option(
-            "--storage", metavar="DIR", help="Start the island from this folder, unless it runs."
-        ),
+        str | None, storage_directory("Start the island from this folder, unless it runs.")
     ] = None,
     address: ClusterAddress = None,
     embed: Annotated[

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import json
-import re
 import signal
 import warnings
-from datetime import timedelta
 from threading import Event
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -14,16 +11,19 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, local_clusters, secret
-from paxos_ray.cli.commands.quota import QuotaOption, parse_size
+from paxos_ray.cli.commands.launch_options import LaunchOptions
 from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.option_groups import After
 from paxos_ray.cli.options import (
+    TIMEOUT_S,
     Address,
     ClusterAddress,
     IslandName,
     Json,
-    Record,
     Timeout,
+    Yes,
     integer,
+    storage_directory,
 )
 from paxos_ray.cli.output import advice
 from paxos_ray.cli.output.render import print_json, print_line, say
@@ -42,128 +42,24 @@ def _population(metavar: str, help: str) -> Any:
     return typer.Argument(metavar=metavar, min=1, parser=integer(1), help=help)
 
 
-Citizens = Annotated[
-    int,
-    typer.Option(
-        "--citizens", "-n", min=1, metavar="NUMBER", help="The number of citizens (replicas)."
-    ),
-]
-StorageSync = Annotated[
-    bool,
-    typer.Option(
-        "--storage-sync/--no-storage-sync",
-        help="Acknowledge a write only when it is on the disks. Otherwise the island survives a "
-        "crash of its processes, but perhaps not a power failure.",
-    ),
-]
-StorageShared = Annotated[
-    bool,
-    typer.Option("--storage-shared", help="Allow a directory on a server that all nodes share."),
-]
-Archive = Annotated[
-    str | None,
-    typer.Option(
-        "--archive",
-        metavar="URL",
-        help="Continuously write the log and the state to this folder, so that any point in time "
-        "can be restored. A URL, or a path that all nodes share.",
-    ),
-]
-Keep = Annotated[
-    float,
-    typer.Option("--keep", min=0.001, metavar="DAYS", help="The retention period of the archive."),
-]
-Lines = Annotated[
-    bool,
-    typer.Option(
-        "--lines/--no-lines",
-        help="Use direct connections between the processes. Without them, all calls go through "
-        "Ray, and take several times as long.",
-    ),
-]
-Ports = Annotated[
-    str | None,
-    typer.Option("--ports", metavar="FIRST-LAST", help="The range of ports for these connections."),
-]
-LabelSelector = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--label-selector",
-        metavar="LABEL=VALUE",
-        help="Run the island only on nodes with this label. As in Ray, VALUE can also be '!a', "
-        "'in(a,b)' or '!in(a,b)'. Repeat the option for several labels, or pass a JSON object.",
-    ),
-]
-
-
-def parse_selector(texts: list[str] | None) -> dict[str, str] | None:
-    """The argument `label_selector` for these options. Raises `typer.BadParameter`."""
-    if not texts:
-        return None
-    selector: dict[str, str] = {}
-    for text in map(str.strip, texts):
-        # Kubernetes also has the spellings != and ==.
-        pair = re.fullmatch(r"(?P<name>[^!={]*?) *(?P<negation>!?)==? *(?P<value>.*)", text)
-        try:
-            given = {pair["name"]: pair["negation"] + pair["value"]} if pair else json.loads(text)
-        except ValueError:
-            given = None
-        if not isinstance(given, dict):
-            message = f"{text!r} is neither LABEL=VALUE, such as pool=island, nor a JSON object"
-            raise typer.BadParameter(message, param_hint="--label-selector")
-        for repeated in sorted(selector.keys() & given.keys()):
-            message = f"{repeated} is given twice: for several values, write '{repeated}=in(a,b)'"
-            raise typer.BadParameter(message, param_hint="--label-selector")
-        selector |= given
-    return selector
-
-
-def line_options(lines: bool, ports: str | None) -> dict[str, Any]:
-    """The arguments of `paxos_ray.launch` for these options. Raises `typer.BadParameter`."""
-    if ports is None:
-        return {"lines": lines}
-    found = re.fullmatch(r"(\d{1,5}) *[-–:] *(\d{1,5})", ports.strip())
-    if found is None or not 1 <= int(found[1]) <= int(found[2]) <= 65_535:
-        message = f"{ports!r} is not a range of ports such as 20000-20100"
-        raise typer.BadParameter(message, param_hint="--ports")
-    return {"lines": lines, "ports": (int(found[1]), int(found[2]))}
-
-
-def archive_options(archive: str | None, keep: float) -> dict[str, Any]:
-    """The arguments of `paxos_ray.launch` for these options."""
-    return {"archive": archive, "keep": timedelta(days=keep)}
-
-
 def launch(
     name: IslandName,
-    citizens: Citizens = 3,
-    record: Record = None,
+    options: LaunchOptions,
     storage: Annotated[
         str | None,
-        typer.Option(
-            "--storage",
-            metavar="DIR",
-            help="Store the island in this directory, on the disks of its nodes. If it is stored "
-            "there already, it resumes from that state, with the number of citizens given now.",
+        storage_directory(
+            "Store the island in this directory, on the disks of its nodes. If it is stored "
+            "there already, it resumes from that state, with the number of citizens given now."
         ),
+        After("record"),
     ] = None,
-    storage_sync: StorageSync = True,
-    storage_shared: StorageShared = False,
-    archive: Archive = None,
-    keep: Keep = 7.0,
-    address: ClusterAddress = None,
-    timeout: Timeout = 120.0,
-    as_json: Json = False,
     get_if_exists: Annotated[
         bool,
         typer.Option(
             "--get-if-exists", help="If the island is running already, show it and exit with 0."
         ),
+        After("as_json"),
     ] = False,
-    lines: Lines = True,
-    ports: Ports = None,
-    quota: QuotaOption = None,
-    label_selector: LabelSelector = None,
 ) -> None:
     """Launch an island.
 
@@ -171,26 +67,14 @@ def launch(
     ended. If there is no cluster, or with --address local, the command starts one. The island then
     runs until Ctrl-C, and other commands on this machine can use it.
     """
-    options = {
-        "record": record,
-        "quota_bytes": parse_size(quota),
-        "label_selector": parse_selector(label_selector),
-        "storage": storage,
-        "storage_sync": storage_sync,
-        "storage_shared": storage_shared,
-        **archive_options(archive, keep),
-        "timeout_s": timeout,
-        "get_if_exists": get_if_exists,
-        **line_options(lines, ports),
-    }
-    run(name, citizens, options, address, as_json)
+    launch_and_show(name, options, storage=storage, get_if_exists=get_if_exists)
 
 
-def run(
-    name: str, citizens: int, options: dict[str, Any], address: str | None, as_json: bool
-) -> None:
-    """Launch the island, with these `options` of `paxos_ray.launch`, and show it. Without a running
-    cluster, start one, and keep running until the user ends it."""
+def launch_and_show(name: str, options: LaunchOptions, **more: Any) -> None:
+    """Launch the island, with these `options` and `more` arguments of `paxos_ray.launch`, and show
+    it. Without a running cluster, start one, and keep running until the user ends it."""
+    arguments = options.arguments() | more
+    address = options.address
     if not name or "/" in name:
         raise CommandError(
             f"the name of an island must not be empty or have a slash: {name!r}", Exit.REFUSED
@@ -213,11 +97,13 @@ def run(
             ):
                 warnings.simplefilter("always", category)
             with advice.on_timeout(lambda: advice.launching(name, address)):
-                island = paxos_ray.launch(name, citizens, secret=secret.current(), **options)
+                island = paxos_ray.launch(
+                    name, options.citizens, secret=secret.current(), **arguments
+                )
         for warning in dict.fromkeys(str(caught.message) for caught in warned):
             say(f"paxos-ray: {warning}", style="yellow")
         launched = island.status()
-        _show(launched, as_json)
+        _show(launched, options.as_json)
         if is_embedded:
             _run_until_interrupted(launched, ray_cluster)
             return
@@ -259,7 +145,7 @@ def autoscale(
         ),
     ],
     address: ClusterAddress = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Let an island grow and shrink with the rate of reads.
@@ -304,7 +190,7 @@ def status(
         ),
     ] = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     digests: Annotated[
         bool, typer.Option("--digests", help="Also show a hash of each citizen's state.")
     ] = False,
@@ -331,7 +217,7 @@ def status(
 
 def shutdown(
     name: IslandName,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
     archive: Annotated[
         bool,
         typer.Option(
@@ -340,7 +226,7 @@ def shutdown(
         ),
     ] = True,
     address: ClusterAddress = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
 ) -> None:
     """Shut an island down. Its state is lost, unless the island is stored.
 

@@ -12,7 +12,7 @@ import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands.actor_lookup import Group, find_actors, within
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, IslandName, Json, Timeout, number
+from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, Timeout, number
 from paxos_ray.cli.output.render import print_json, print_table
 from paxos_ray.cli.output.status_table import actors_json, actors_table, limit_notes
 
@@ -45,7 +45,7 @@ def limit(
     stop: Annotated[bool, _flag("--stop", "Let nothing more begin under this limit.")] = False,
     resume: Annotated[bool, _flag("--resume", "Undo --stop.")] = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Change, stop or resume a limit, while runs go on. A bound that you do not name stays, except

@@ -26,7 +26,7 @@ from paxos_ray.cli.commands.lock_supervisor import (
     Stop,
 )
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import Address, IslandName
+from paxos_ray.cli.options import Address, IslandName, time_limit
 from paxos_ray.cli.output.render import say
 from paxos_ray.cli.signals import wait_interruptibly
 from paxos_ray.own_release import python_command
@@ -64,12 +64,7 @@ def lock(
         list[str], typer.Argument(metavar="COMMAND…", help="The command to run, after `--`.")
     ],
     address: Address = None,
-    timeout: Annotated[
-        float | None,
-        typer.Option(
-            "--timeout", min=0.1, metavar="SECONDS", help="How long to wait for the lock."
-        ),
-    ] = None,
+    timeout: Annotated[float | None, time_limit("How long to wait for the lock.")] = None,
     grace: Annotated[
         float,
         typer.Option(

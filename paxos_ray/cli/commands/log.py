@@ -11,7 +11,7 @@ import typer
 from paxos_ray import Position
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.exact import encode, is_json
-from paxos_ray.cli.options import Address, IslandName, number
+from paxos_ray.cli.options import Address, IslandName, json_lines, number, time_limit
 from paxos_ray.cli.output.render import government_json, print_row, results, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 
@@ -36,18 +36,10 @@ def log(
     ] = None,
     count: Annotated[int | None, number("--count", "Exit after this many entries.")] = None,
     timeout: Annotated[
-        float | None,
-        typer.Option(
-            "--timeout",
-            min=0.1,
-            metavar="SECONDS",
-            help="Give up if no entry is committed for this long.",
-        ),
+        float | None, time_limit("Give up if no entry is committed for this long.")
     ] = None,
     address: Address = None,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="Print one line of JSON per entry.")
-    ] = False,
+    as_json: Annotated[bool, json_lines("per entry")] = False,
 ) -> None:
     """Print the entries of an island's log as they are committed.
 

@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from paxos_ray.cli import cluster, folders, secret
-from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
 from paxos_ray.cli.commands.actor_output import message_json, message_text
-from paxos_ray.cli.commands.data import print_result
-from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
-from paxos_ray.cli.options import Address, IslandName, Json, JsonLines, Timeout
+from paxos_ray.cli.commands.values import print_result
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, JsonLines, Timeout
 from paxos_ray.cli.output.render import print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.machines.values.reprs import last_exception
@@ -21,8 +20,6 @@ from paxos_ray.machines.values.reprs import last_exception
 if TYPE_CHECKING:
     from paxos_ray import DeadMessage, Messages
 
-
-app = registration.new_app("messages", "List, revive and drop dead messages.", exit_codes())
 
 OfGroup = Annotated[
     str | None,
@@ -45,7 +42,7 @@ def dead(
     name: IslandName,
     group: OfGroup = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """List the dead messages, whose last attempt has failed.
@@ -78,7 +75,7 @@ def revive(
     id: DeadId = None,
     group: OfGroup = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Deliver a dead message again, or all of them, and print how many there were."""
@@ -96,7 +93,7 @@ def drop(
     id: DeadId = None,
     group: OfGroup = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Delete a dead message, or all of them, and print how many there were."""
@@ -111,7 +108,3 @@ def _check_found(id: int | None, count: int, group: str | None) -> None:
         whose = "an object" if group is None else f"the actors {group!r}"
         hint = ". For those to durable actors, pass --actors" if group is None else ""
         raise CommandError(f"no dead message to {whose} has the id {id}{hint}", Exit.REFUSED)
-
-
-for _command in (dead, revive, drop):
-    registration.add(app, _command)

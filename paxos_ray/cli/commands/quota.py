@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from paxos_ray.cli import cluster, secret
-from paxos_ray.cli.options import Address, IslandName, Json, Timeout
+from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, Timeout
 from paxos_ray.cli.output.render import cell, fields_json, print_json, print_table, say, table
 from paxos_ray.cli.output.status_table import SIZE_FIELDS, state_size
 
@@ -46,7 +46,7 @@ def quota(
         ),
     ] = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Show an island's quota and its largest objects, or set the quota.

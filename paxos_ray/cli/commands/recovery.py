@@ -8,9 +8,16 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
-from paxos_ray.cli.commands.islands import LabelSelector, parse_selector
+from paxos_ray.cli.commands.launch_options import LabelSelector, parse_selector
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import ClusterAddress, IslandName, Json, Timeout
+from paxos_ray.cli.options import (
+    ClusterAddress,
+    IslandName,
+    Json,
+    Timeout,
+    storage_directory,
+    yes_flag,
+)
 from paxos_ray.cli.output import advice
 from paxos_ray.cli.output.render import (
     cell,
@@ -35,9 +42,7 @@ def recover(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show the survivors and the possible loss.")
     ] = False,
-    yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Accept the possible loss without confirmation.")
-    ] = False,
+    yes: Annotated[bool, yes_flag("Accept the possible loss without confirmation.")] = False,
     abandon_silent: Annotated[
         bool,
         typer.Option(
@@ -47,10 +52,8 @@ def recover(
     ] = False,
     storage: Annotated[
         str | None,
-        typer.Option(
-            "--storage",
-            metavar="DIR",
-            help="The directory in which the island is stored, if none of its processes runs.",
+        storage_directory(
+            "The directory in which the island is stored, if none of its processes runs."
         ),
     ] = None,
     address: ClusterAddress = None,

@@ -12,11 +12,11 @@ import paxos_ray
 from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands import class_options
 from paxos_ray.cli.commands.actor_lookup import Group, find_actors, key_json
-from paxos_ray.cli.commands.class_options import imported, parse_keywords, source_with
-from paxos_ray.cli.commands.data import Exact, parse_argument
+from paxos_ray.cli.commands.class_options import imported, parse_keywords
 from paxos_ray.cli.commands.run_output import status_json
+from paxos_ray.cli.commands.values import Exact, parse_argument
 from paxos_ray.cli.exit_codes import Exit
-from paxos_ray.cli.options import Address, IslandName, Json, number
+from paxos_ray.cli.options import Address, IslandName, Json, number, time_limit
 from paxos_ray.cli.output.render import print_json, print_row, reserve_output, say
 from paxos_ray.cli.ui import texts
 from paxos_ray.machines.values.reprs import last_exception
@@ -38,25 +38,16 @@ def check(
     source: Annotated[
         bool, typer.Option("--source", help="The class will be deployed from source.")
     ] = False,
-    include: class_options.Include = None,
-    exclude: class_options.Exclude = None,
-    shared: class_options.Shared = None,
-    migrate: class_options.Migrate = None,
-    correction: class_options.Correction = False,
-    downgrade: class_options.Downgrade = False,
+    *,
+    source_options: class_options.SourceOptions,
+    migration_options: class_options.MigrationOptions,
     state_bytes: Annotated[
         int | None, number("--state-bytes", "The new limit of an actor's state.")
     ] = None,
     exact: Exact = False,
     address: Address = None,
     timeout: Annotated[
-        float | None,
-        typer.Option(
-            "--timeout",
-            min=0.1,
-            metavar="SECONDS",
-            help="The maximum time of one replay; by default a minute.",
-        ),
+        float | None, time_limit("The maximum time of one replay; by default a minute.")
     ] = None,
     as_json: Json = False,
 ) -> None:
@@ -74,23 +65,21 @@ def check(
     reserve_output()
     with cluster.running(address):  # first, since the module may import Ray, or print
         new_class = imported(cls)
-        migrations = None if migrate is None else imported(migrate)
+        migration = migration_options.arguments()
         actors = find_actors(name, group, ANSWER_TIMEOUT_S)
         options = None
-        if source or include or exclude or shared:
+        if source or any(source_options):
             from paxos_ray.durable.checking.release import Target
 
             stored = Target(secret.attach(name), group).source
-            options = source_with(stored, include, exclude, shared)
+            options = source_options.applied_to(stored)
         result = paxos_ray.check_runs(
             actors,
             new_class,
             source=options,
             args=args,
             kwargs=kwargs,
-            migrate=migrations,
-            correction=correction,
-            downgrade=downgrade,
+            **migration,
             state_bytes=state_bytes,
             timeout_s=timeout,
         )

@@ -13,6 +13,7 @@ import paxos_ray
 from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands.actor_lookup import ActorKey, KeyType, find_actors, key_json, parse_key
 from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import yes_flag
 from paxos_ray.cli.output.render import print_json, print_row, say
 from paxos_ray.cli.prompts import can_ask, confirm
 from paxos_ray.cli.ui import texts
@@ -38,59 +39,50 @@ def _text_option(name: str, metavar: str, help: str) -> object:
     return typer.Option(name, metavar=metavar, help=help)
 
 
-States = Annotated[
-    list[State] | None, _text_option("--state", "STATE", f"One of {', '.join(State)}. Repeatable.")
-]
-# These are lists only so that a repetition can be refused, instead of replacing the first value.
-Tenant = Annotated[
-    list[str] | None, _text_option("--tenant", "TENANT", "Only runs of this tenant.")
-]
-Tags = Annotated[
-    list[str] | None, _text_option("--tag", "NAME=VALUE", "Only runs with this tag. Repeatable.")
-]
-OfKey = Annotated[list[str] | None, _text_option("--key", "KEY", "Only runs of this actor.")]
-OfMethod = Annotated[
-    list[str] | None, _text_option("--method", "METHOD", "Only runs of this method.")
-]
-Since = Annotated[
-    list[str] | None,
-    _text_option(
-        "--since",
-        "TIME",
-        "Only runs created at this time or later, such as '2026-01-31 15:00', or `earliest`. It is "
-        "local time, unless it ends with a zone such as +01:00 or UTC.",
-    ),
-]
-Until = Annotated[
-    list[str] | None, _text_option("--until", "TIME", "Only runs created before this.")
-]
-OfId = Annotated[list[str] | None, _text_option("--id", "ID", "Only runs with this id.")]
-EndedSince = Annotated[
-    list[str] | None,
-    _text_option("--ended-since", "TIME", "Only runs that have ended at this time or later."),
-]
-EndedUntil = Annotated[
-    list[str] | None,
-    _text_option("--ended-until", "TIME", "Only runs that have ended before this."),
-]
+_Once = list[str] | None
+"""An option with one value. It is a list so that a repetition can be refused, instead of replacing
+the first value."""
+
+RunId = Annotated[str, typer.Argument(metavar="ID", help="The id of the run.")]
 OneKey = Annotated[str | None, typer.Argument(metavar="KEY", help="The key of one run's actor.")]
 OneId = Annotated[str | None, typer.Argument(metavar="ID", help="The id of that run.")]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="With filters: do not ask first.")]
+Yes = Annotated[bool, yes_flag("With filters: do not ask first.")]
 
 
 class Filters(NamedTuple):
-    """The options as they were typed."""
+    """The options that choose runs, as they were typed: see `option_groups`."""
 
-    states: list[State] | None
-    tenant: list[str] | None
-    tags: list[str] | None
-    key: list[str] | None
-    method: list[str] | None
-    since: list[str] | None
-    until: list[str] | None
-    id: list[str] | None
-    ended_since: list[str] | None
-    ended_until: list[str] | None
+    states: Annotated[
+        list[State] | None,
+        _text_option("--state", "STATE", f"One of {', '.join(State)}. Repeatable."),
+    ] = None
+    tenant: Annotated[_Once, _text_option("--tenant", "TENANT", "Only runs of this tenant.")] = None
+    tags: Annotated[
+        list[str] | None,
+        _text_option("--tag", "NAME=VALUE", "Only runs with this tag. Repeatable."),
+    ] = None
+    key: Annotated[_Once, _text_option("--key", "KEY", "Only runs of this actor.")] = None
+    method: Annotated[_Once, _text_option("--method", "METHOD", "Only runs of this method.")] = None
+    since: Annotated[
+        _Once,
+        _text_option(
+            "--since",
+            "TIME",
+            "Only runs created at this time or later, such as '2026-01-31 15:00', or `earliest`. "
+            "It is local time, unless it ends with a zone such as +01:00 or UTC.",
+        ),
+    ] = None
+    until: Annotated[_Once, _text_option("--until", "TIME", "Only runs created before this.")] = (
+        None
+    )
+    run_id: Annotated[_Once, _text_option("--id", "ID", "Only runs with this id.")] = None
+    ended_since: Annotated[
+        _Once,
+        _text_option("--ended-since", "TIME", "Only runs that have ended at this time or later."),
+    ] = None
+    ended_until: Annotated[
+        _Once, _text_option("--ended-until", "TIME", "Only runs that have ended before this.")
+    ] = None
 
     def checked(self, key_type: KeyType) -> RunFilter:
         """Raises `BadParameter`."""
@@ -106,7 +98,7 @@ class Filters(NamedTuple):
                 method=_only("--method", self.method),
                 since=None if since == "earliest" else since,
                 until=_only("--until", self.until),
-                id=_only("--id", self.id),
+                id=_only("--id", self.run_id),
                 ended_since=_only("--ended-since", self.ended_since),
                 ended_until=_only("--ended-until", self.ended_until),
             )

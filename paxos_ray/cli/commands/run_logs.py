@@ -19,8 +19,8 @@ from paxos_ray.cli.commands.actor_lookup import (
     parse_key,
     within,
 )
-from paxos_ray.cli.commands.runs import RunId
-from paxos_ray.cli.options import Address, IslandName, JsonLines, Timeout
+from paxos_ray.cli.commands.run_filters import RunId
+from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, JsonLines, Timeout
 from paxos_ray.cli.output.render import fields_json, print_row, print_value, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
 from paxos_ray.machines.values.reprs import escaped
@@ -49,7 +49,7 @@ def logs(
     ] = False,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """Print what the method and the steps of a run have printed and logged.

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import paxos_ray
 from paxos_ray.cli.commands.actor_lookup import key_json
-from paxos_ray.cli.commands.data import value_json
 from paxos_ray.cli.commands.step_summary import StepTotals, is_problem, stage_of, totals_by_name
+from paxos_ray.cli.commands.values import value_json
 from paxos_ray.cli.output.render import fields_json
 from paxos_ray.cli.ui import texts
 from paxos_ray.machines.actors.schema.step_phases import describe_phase

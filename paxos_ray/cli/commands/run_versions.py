@@ -17,10 +17,10 @@ from paxos_ray.cli.commands.actor_lookup import (
     parse_key,
     within,
 )
+from paxos_ray.cli.commands.run_filters import OneId, OneKey, RunId
 from paxos_ray.cli.commands.run_output import status_json
-from paxos_ray.cli.commands.runs import RunId
 from paxos_ray.cli.exit_codes import Exit
-from paxos_ray.cli.options import Address, IslandName, Json, Timeout, number
+from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, Timeout, number, time_limit
 from paxos_ray.cli.output.render import print_json, print_row, say
 from paxos_ray.cli.ui import texts
 from paxos_ray.machines.values.reprs import last_exception
@@ -31,21 +31,14 @@ _ANSWER_TIMEOUT_S = 30.0
 def move(
     name: IslandName,
     group: Group,
-    actor: Annotated[
-        str | None, typer.Argument(metavar="KEY", help="The key of one run's actor.")
-    ] = None,
-    id: Annotated[str | None, typer.Argument(metavar="ID", help="The id of that run.")] = None,
+    actor: OneKey = None,
+    id: OneId = None,
     version: Annotated[
         int | None, number("--version", "Move all runs of this version instead.")
     ] = None,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Annotated[
-        float | None,
-        typer.Option(
-            "--timeout", min=0.1, metavar="SECONDS", help="By default, it waits for all runs."
-        ),
-    ] = None,
+    timeout: Annotated[float | None, time_limit("By default, it waits for all runs.")] = None,
     as_json: Json = False,
 ) -> None:
     """Move a run, or all runs of a version, to the current code.
@@ -78,7 +71,7 @@ def pin(
     id: RunId,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Let a run finish on the code that it last ran with. A paused run then goes on."""

@@ -12,7 +12,6 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders
-from paxos_ray.cli.commands import registration
 from paxos_ray.cli.commands.actor_lookup import (
     Group,
     Key,
@@ -24,35 +23,15 @@ from paxos_ray.cli.commands.actor_lookup import (
     parse_key,
     within,
 )
-from paxos_ray.cli.commands.data import (
-    Arguments,
-    Exact,
-    IdempotencyKey,
-    MethodName,
-    parse_argument,
-    print_result,
-    result_of,
-    value_json,
-    value_text,
-)
 from paxos_ray.cli.commands.run_family import family_json, family_lines, family_of
 from paxos_ray.cli.commands.run_filters import (
     Action,
-    EndedSince,
-    EndedUntil,
     Filters,
-    OfId,
-    OfKey,
-    OfMethod,
     OneId,
     OneKey,
-    Since,
+    RunId,
     State,
-    States,
-    Tags,
     Target,
-    Tenant,
-    Until,
     Yes,
     change_all,
 )
@@ -63,15 +42,27 @@ from paxos_ray.cli.commands.run_output import (
     status_json,
     status_row,
 )
-from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
+from paxos_ray.cli.commands.values import (
+    Arguments,
+    Exact,
+    IdempotencyKey,
+    MethodName,
+    parse_argument,
+    print_result,
+    result_of,
+    value_json,
+    value_text,
+)
+from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import (
+    TIMEOUT_S,
     Address,
     IslandName,
     Json,
     JsonLines,
-    TakesNumbers,
     Timeout,
     number,
+    time_limit,
 )
 from paxos_ray.cli.output.advice import on_timeout
 from paxos_ray.cli.output.render import (
@@ -95,29 +86,16 @@ _MAY_MOVE = (
 )
 _NOT_CANCELLED = "Calls and messages that wait for busy actors are no runs yet, and will go on."
 
-app = registration.new_app("runs", "Use the runs of workflows.", exit_codes())
-
-RunId = Annotated[str, typer.Argument(metavar="ID", help="The id of the run.")]
-
 
 def ls(
     name: IslandName,
     group: Group,
-    states: States = None,
-    tenant: Tenant = None,
-    tags: Tags = None,
-    key: OfKey = None,
-    method: OfMethod = None,
-    since: Since = None,
-    until: Until = None,
-    run_id: OfId = None,
-    ended_since: EndedSince = None,
-    ended_until: EndedUntil = None,
+    filters: Filters,
     key_type: OfType = KeyType.TEXT,
     after: Annotated[int | None, number("--after", "Begin after the run with this number.")] = None,
     count: Annotated[int | None, number("--count", "Print at most this many runs.")] = None,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: JsonLines = False,
 ) -> None:
     """List the runs of a group that match all filters, the latest first.
@@ -128,9 +106,6 @@ def ls(
     """
     from paxos_ray.island.bulk import list_runs  # slow to import
 
-    filters = Filters(
-        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
-    )
     wanted = filters.checked(key_type)
     with until_pipe_closes(), cluster.running(address):
         actors = find_actors(name, group, timeout, filters.actor(key_type))
@@ -154,7 +129,7 @@ def start(
     key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Start a run of a workflow, and print its id.
@@ -186,7 +161,7 @@ def show(
     id: RunId,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     is_whole: Annotated[
         bool, typer.Option("--all", help="List every attempt, wait and event, as --json does.")
@@ -223,12 +198,7 @@ def follow(
     after: Annotated[int, number("--after", "Begin after this offset.", least=0)] = 0,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Annotated[
-        float | None,
-        typer.Option(
-            "--timeout", min=0.1, metavar="SECONDS", help="Give up if nothing comes for this time."
-        ),
-    ] = None,
+    timeout: Annotated[float | None, time_limit("Give up if nothing comes for this time.")] = None,
     as_json: JsonLines = False,
 ) -> None:
     """Print the output of a run, until it has ended.
@@ -271,7 +241,7 @@ def signal(
     key_type: OfType = KeyType.TEXT,
     exact: Exact = False,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     idempotency_key: IdempotencyKey = None,
 ) -> None:
@@ -310,18 +280,10 @@ def cancel(
     ] = False,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
-    states: States = None,
-    tenant: Tenant = None,
-    tags: Tags = None,
-    key: OfKey = None,
-    method: OfMethod = None,
-    since: Since = None,
-    until: Until = None,
-    run_id: OfId = None,
-    ended_since: EndedSince = None,
-    ended_until: EndedUntil = None,
+    *,
+    filters: Filters,
     yes: Yes = False,
 ) -> None:
     """Cancel a run. Print 1, or 0 if it had ended already.
@@ -334,15 +296,12 @@ def cancel(
     Paused runs match only with --force. To reach the children of runs that have ended, pass
     --children and their --state.
     """
-    filters = Filters(
-        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
-    )
     if (one := filters.one_run(actor, id)) is None:
         possible = State.QUEUED, State.RUNNING, State.WAITING, *([State.PAUSED] if force else ())
         ended = (State.COMPLETED, State.FAILED, State.CANCELLED) if children else ()
 
         def change(bulk: Bulk, runs: list[Listed], find: Callable[[], list[Listed]]) -> None:
-            bulk.cancel(runs, force, children, in_any_state=not states, find_again=find)
+            bulk.cancel(runs, force, children, in_any_state=not filters.states, find_again=find)
 
         def caution(*_: object) -> str:
             others = "" if children else " Without --children, so will children that do not match."
@@ -371,7 +330,7 @@ def retry(
     id: OneId = None,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
     from_step: Annotated[
         str | None,
@@ -390,16 +349,8 @@ def retry(
     keep_version: Annotated[
         bool, typer.Option("--keep-version", help="Let pinned runs keep their own code.")
     ] = False,
-    states: States = None,
-    tenant: Tenant = None,
-    tags: Tags = None,
-    key: OfKey = None,
-    method: OfMethod = None,
-    since: Since = None,
-    until: Until = None,
-    run_id: OfId = None,
-    ended_since: EndedSince = None,
-    ended_until: EndedUntil = None,
+    *,
+    filters: Filters,
     yes: Yes = False,
 ) -> None:
     """Let a failed or paused run go on, with the current code.
@@ -410,9 +361,6 @@ def retry(
     With filters in place of KEY and ID, it counts the failed and paused runs that match, asks, and
     retries them, the oldest first. It leaves each child whose parent has got its error.
     """
-    filters = Filters(
-        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
-    )
     if (one := filters.one_run(actor, id)) is None:
         if new_keys and from_step is None:
             raise typer.BadParameter("--new-keys needs --from-step.")
@@ -452,7 +400,7 @@ def restart_step(
     step: Annotated[str, typer.Argument(metavar="STEP", help="The name or the id of the step.")],
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
     """Give a step that hangs another attempt.
@@ -483,18 +431,10 @@ def delete(
     id: OneId = None,
     key_type: OfType = KeyType.TEXT,
     address: Address = None,
-    timeout: Timeout = 30.0,
+    timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
-    states: States = None,
-    tenant: Tenant = None,
-    tags: Tags = None,
-    key: OfKey = None,
-    method: OfMethod = None,
-    since: Since = None,
-    until: Until = None,
-    run_id: OfId = None,
-    ended_since: EndedSince = None,
-    ended_until: EndedUntil = None,
+    *,
+    filters: Filters,
     yes: Yes = False,
     force: Annotated[
         bool, typer.Option("--force", help="Delete one run although its parent can ask for it.")
@@ -505,9 +445,6 @@ def delete(
     With filters in place of KEY and ID, it counts the ended runs that match, asks, and deletes
     them. It leaves each run that its parent can still ask for, or whose handler has not finished.
     """
-    filters = Filters(
-        states, tenant, tags, key, method, since, until, run_id, ended_since, ended_until
-    )
     if (one := filters.one_run(actor, id)) is None:
         if force:
             raise typer.BadParameter("--force needs the KEY and the ID of one run.")
@@ -549,15 +486,3 @@ def _state_text(status: RunStatus) -> str:
 
 def _run_json(name: str, run: Run[Any]) -> dict[str, Any]:
     return {**actor_json(name, run.group, run.key), "id": run.id}
-
-
-registration.add(app, ls)
-for _command in (start, show, signal, cancel, retry, restart_step, delete):
-    registration.add(app, _command, cls=TakesNumbers)
-registration.add(
-    app,
-    follow,
-    cls=TakesNumbers,
-    refused="refused, or the run failed or was cancelled",
-    timeout="nothing came within --timeout",
-)

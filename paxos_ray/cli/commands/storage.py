@@ -10,9 +10,8 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, options
-from paxos_ray.cli.commands import registration
-from paxos_ray.cli.exit_codes import CommandError, Exit, exit_codes
-from paxos_ray.cli.options import ClusterAddress, IslandName, Json
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.options import ClusterAddress, IslandName, Json, Yes, storage_directory
 from paxos_ray.cli.output.render import (
     cell,
     err,
@@ -30,13 +29,10 @@ if TYPE_CHECKING:
 
     from paxos_ray import StoredIsland
 
-app = registration.new_app("storage", "List, check and delete stored islands.", exit_codes())
 
 Storage = Annotated[
     str,
-    typer.Option(
-        "--storage", metavar="DIR", help="The directory that the islands were launched with."
-    ),
+    storage_directory("The directory that the islands were launched with."),
 ]
 MaybeName = Annotated[
     str | None,
@@ -73,7 +69,7 @@ def check(
 def erase(
     name: IslandName,
     storage: Storage,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    yes: Yes = False,
     address: ClusterAddress = None,
     as_json: Json = False,
 ) -> None:
@@ -93,11 +89,6 @@ def erase(
         )
     if as_json:
         print_json(_json(erased))
-
-
-registration.add(app, ls)
-registration.add(app, check, wrong="a file is damaged, or an island cannot start again")
-registration.add(app, erase)
 
 
 def _cluster_to_search(address: str | None) -> AbstractContextManager[cluster.Place]:

@@ -1,0 +1,130 @@
+"""The options of a new island, as `launch` and `restore` take them."""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import timedelta
+from typing import Annotated, Any, NamedTuple
+
+import typer
+
+from paxos_ray.cli.commands.quota import QuotaOption, parse_size
+from paxos_ray.cli.options import ClusterAddress, Json, Record, Timeout
+
+LabelSelector = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--label-selector",
+        metavar="LABEL=VALUE",
+        help="Run the island only on nodes with this label. As in Ray, VALUE can also be '!a', "
+        "'in(a,b)' or '!in(a,b)'. Repeat the option for several labels, or pass a JSON object.",
+    ),
+]
+
+
+class LaunchOptions(NamedTuple):
+    """The options that both commands have: see `option_groups`."""
+
+    citizens: Annotated[
+        int,
+        typer.Option(
+            "--citizens", "-n", min=1, metavar="NUMBER", help="The number of citizens (replicas)."
+        ),
+    ] = 3
+    record: Record = None
+    storage_sync: Annotated[
+        bool,
+        typer.Option(
+            "--storage-sync/--no-storage-sync",
+            help="Acknowledge a write only when it is on the disks. Otherwise the island survives "
+            "a crash of its processes, but perhaps not a power failure.",
+        ),
+    ] = True
+    storage_shared: Annotated[
+        bool,
+        typer.Option(
+            "--storage-shared", help="Allow a directory on a server that all nodes share."
+        ),
+    ] = False
+    archive: Annotated[
+        str | None,
+        typer.Option(
+            "--archive",
+            metavar="URL",
+            help="Continuously write the log and the state to this folder, so that any point in "
+            "time can be restored. A URL, or a path that all nodes share.",
+        ),
+    ] = None
+    keep: Annotated[
+        float,
+        typer.Option(
+            "--keep", min=0.001, metavar="DAYS", help="The retention period of the archive."
+        ),
+    ] = 7.0
+    address: ClusterAddress = None
+    timeout: Timeout = 120.0
+    as_json: Json = False
+    lines: Annotated[
+        bool,
+        typer.Option(
+            "--lines/--no-lines",
+            help="Use direct connections between the processes. Without them, all calls go "
+            "through Ray, and take several times as long.",
+        ),
+    ] = True
+    ports: Annotated[
+        str | None,
+        typer.Option(
+            "--ports", metavar="FIRST-LAST", help="The range of ports for these connections."
+        ),
+    ] = None
+    quota: QuotaOption = None
+    label_selector: LabelSelector = None
+
+    def arguments(self) -> dict[str, Any]:
+        """The keyword arguments of `paxos_ray.launch`. Raises `typer.BadParameter`."""
+        return {
+            "record": self.record,
+            "quota_bytes": parse_size(self.quota),
+            "label_selector": parse_selector(self.label_selector),
+            "storage_sync": self.storage_sync,
+            "storage_shared": self.storage_shared,
+            "archive": self.archive,
+            "keep": timedelta(days=self.keep),
+            "timeout_s": self.timeout,
+            **_line_arguments(self.lines, self.ports),
+        }
+
+
+def parse_selector(texts: list[str] | None) -> dict[str, str] | None:
+    """The argument `label_selector` for these options. Raises `typer.BadParameter`."""
+    if not texts:
+        return None
+    selector: dict[str, str] = {}
+    for text in map(str.strip, texts):
+        # Kubernetes also has the spellings != and ==.
+        pair = re.fullmatch(r"(?P<name>[^!={]*?) *(?P<negation>!?)==? *(?P<value>.*)", text)
+        try:
+            given = {pair["name"]: pair["negation"] + pair["value"]} if pair else json.loads(text)
+        except ValueError:
+            given = None
+        if not isinstance(given, dict):
+            message = f"{text!r} is neither LABEL=VALUE, such as pool=island, nor a JSON object"
+            raise typer.BadParameter(message, param_hint="--label-selector")
+        for repeated in sorted(selector.keys() & given.keys()):
+            message = f"{repeated} is given twice: for several values, write '{repeated}=in(a,b)'"
+            raise typer.BadParameter(message, param_hint="--label-selector")
+        selector |= given
+    return selector
+
+
+def _line_arguments(lines: bool, ports: str | None) -> dict[str, Any]:
+    """The arguments of `paxos_ray.launch` for these options. Raises `typer.BadParameter`."""
+    if ports is None:
+        return {"lines": lines}
+    found = re.fullmatch(r"(\d{1,5}) *[-–:] *(\d{1,5})", ports.strip())
+    if found is None or not 1 <= int(found[1]) <= int(found[2]) <= 65_535:
+        message = f"{ports!r} is not a range of ports such as 20000-20100"
+        raise typer.BadParameter(message, param_hint="--ports")
+    return {"lines": lines, "ports": (int(found[1]), int(found[2]))}

@@ -1,0 +1,97 @@
+"""The values that users pass to methods and get from them, as all commands read and print them."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+import paxos_ray
+from paxos_ray.cli.exact import decode, encode, is_json
+from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.output.render import print_json, print_row, to_json
+
+if TYPE_CHECKING:
+    from paxos_ray import Response
+
+_CONSTANTS = ("true", "false", "null", "none", "nan", "inf", "infinity")
+
+MethodName = Annotated[str, typer.Argument(metavar="METHOD", help="The name of its method.")]
+Arguments = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="ARGUMENTS…", help="Its arguments: text, unless --exact."),
+]
+IdempotencyKey = Annotated[
+    str | None,
+    typer.Option(
+        "--idempotency-key",
+        metavar="TEXT",
+        help="Make it safe to repeat: within an hour, only one call with this key is applied.",
+    ),
+]
+Exact = Annotated[
+    bool,
+    typer.Option(
+        "--exact",
+        help='Read values as JSON: 5, true, [1, "a"]. Types that JSON lacks are written as --json '
+        'prints them, such as {"tuple": [1, 2]}.',
+    ),
+]
+
+
+def parse_value(text: str, exact: bool) -> Any:
+    """Parse a value that the user has typed."""
+    if not exact:
+        return text
+    try:
+        return decode(json.loads(text))
+    except ValueError as error:
+        raise typer.BadParameter(
+            f"{text!r} is not a value in the format of --exact: {error}"
+        ) from None
+
+
+def parse_argument(text: str, exact: bool) -> Any:
+    """Parse one argument of a method. With `exact`, text that begins with a letter needs no quotes,
+    unless it looks like a constant of JSON or Python."""
+    is_word = text[:1].isalpha() and text.strip().lower() not in _CONSTANTS
+    return parse_value(text, exact and not is_word)
+
+
+def value_text(value: Any) -> str:
+    """The human-readable form of a value: text as it is, all else as JSON if possible."""
+    if isinstance(value, str):
+        return value
+    return to_json(value) if is_json(value) else repr(value)
+
+
+def value_json(value: Any) -> dict[str, Any]:
+    """The value for programs. If JSON lacks a type in it, `value` is text, and `exact` has the
+    value in a form that --exact reads."""
+    if is_json(value):
+        return {"value": value}
+    return {"value": repr(value), "exact": encode(value)}
+
+
+def result_of(
+    response: Response[Any] | paxos_ray.Run[Any], method: str, timeout: float, got_text: bool
+) -> Any:
+    """The result of a call. Raises `CommandError` if the method has raised an exception."""
+    try:
+        return response.result(timeout_s=timeout)
+    except Exception as error:
+        if not isinstance(error.__cause__, paxos_ray.RemoteTraceback):
+            raise
+        message = f"{method} raised {type(error).__name__}: {error}".removesuffix(": ")
+        if isinstance(error, TypeError) and got_text:
+            message += ". Its arguments were text: pass --exact for numbers and other values"
+        raise CommandError(message, Exit.REFUSED) from error
+
+
+def print_result(as_json: bool, plain: object, **fields: Any) -> None:
+    """Print the fields as JSON, or else `plain`."""
+    if as_json:
+        print_json(fields)
+    else:
+        print_row(plain)

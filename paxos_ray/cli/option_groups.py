@@ -1,0 +1,68 @@
+"""Lets commands share a list of options, which is declared once as a `NamedTuple`.
+
+Typer makes one option of each parameter of a function, so commands with the same ten options would
+each list all ten. Instead, a command has one parameter whose type is such a tuple. `expanded` shows
+typer the tuple's fields in its place, and passes their values to the command as one tuple.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import wraps
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
+
+
+@dataclass(frozen=True)
+class After:
+    """In the `Annotated` of a command's own option, makes the help list that option after this
+    `parameter`. So it can stand beside the related options of a group."""
+
+    parameter: str
+
+
+def expanded(command: Callable[..., None]) -> Callable[..., None]:
+    """A function that calls the `command`, and has a parameter for each option of its groups."""
+    groups: dict[str, Any] = {}
+    parameters: list[inspect.Parameter] = []
+    for parameter in _parameters_of(command):
+        if _is_group(parameter.annotation):
+            groups[parameter.name] = parameter.annotation
+            parameters += _parameters_of(parameter.annotation)
+        else:
+            parameters.insert(_place_of(parameter, parameters), parameter)
+
+    @wraps(command)
+    def run(**values: Any) -> None:
+        for name, group in groups.items():
+            values[name] = group._make([values.pop(field) for field in group._fields])
+        command(**values)
+
+    # Typer reads both of these.
+    vars(run)["__signature__"] = inspect.Signature(parameters)
+    run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    return run
+
+
+def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
+    """The parameters of a command or a group, with their types evaluated. They are keyword-only, so
+    that a required one may follow one with a default."""
+    types = get_type_hints(function, include_extras=True)
+    return [
+        parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY, annotation=types[name])
+        for name, parameter in inspect.signature(function).parameters.items()
+    ]
+
+
+def _is_group(annotation: Any) -> bool:
+    is_class = get_origin(annotation) is None and isinstance(annotation, type)
+    return is_class and issubclass(annotation, tuple)
+
+
+def _place_of(parameter: inspect.Parameter, earlier: list[inspect.Parameter]) -> int:
+    if get_origin(parameter.annotation) is Annotated:
+        for note in get_args(parameter.annotation):
+            if isinstance(note, After):
+                return [each.name for each in earlier].index(note.parameter) + 1
+    return len(earlier)
