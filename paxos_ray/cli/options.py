@@ -36,7 +36,7 @@ def path(kind: Literal["file", "directory", "any"], exists: bool = False) -> Cal
     `kind`. With `exists`, it must exist and be readable."""
 
     def parse(text: str | Path) -> Path:
-        from paxos_ray.simulation import local_path  # most commands need no simulator
+        from paxos_ray.storage.paths import local_path  # the help does not need it
 
         try:
             resolved = local_path(text, "it")
