@@ -126,15 +126,14 @@ def restore(
     Otherwise this works like `launch`; see its help. No island of this name may be running. Open
     only backups that you trust: they can run code.
     """
-    islands.launch_and_show(
-        name,
-        options,
-        storage=storage,
-        from_backup=source,
-        at=at,
-        accept_loss=accept_loss,
-        hold=hold,
-    )
+    arguments = options.arguments() | {
+        "from_backup": source,
+        "at": at,
+        "accept_loss": accept_loss,
+        "hold": hold,
+        "storage": storage,
+    }
+    islands.run(name, options.citizens, arguments, options.address, options.as_json)
 
 
 def release(

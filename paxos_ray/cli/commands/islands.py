@@ -67,14 +67,15 @@ def launch(
     ended. If there is no cluster, or with --address local, the command starts one. The island then
     runs until Ctrl-C, and other commands on this machine can use it.
     """
-    launch_and_show(name, options, storage=storage, get_if_exists=get_if_exists)
+    arguments = options.arguments() | {"storage": storage, "get_if_exists": get_if_exists}
+    run(name, options.citizens, arguments, options.address, options.as_json)
 
 
-def launch_and_show(name: str, options: LaunchOptions, **more: Any) -> None:
-    """Launch the island, with these `options` and `more` arguments of `paxos_ray.launch`, and show
-    it. Without a running cluster, start one, and keep running until the user ends it."""
-    arguments = options.arguments() | more
-    address = options.address
+def run(
+    name: str, citizens: int, arguments: dict[str, Any], address: str | None, as_json: bool
+) -> None:
+    """Launch the island, with these `arguments` of `paxos_ray.launch`, and show it. Without a
+    running cluster, start one, and keep running until the user ends it."""
     if not name or "/" in name:
         raise CommandError(
             f"the name of an island must not be empty or have a slash: {name!r}", Exit.REFUSED
@@ -97,13 +98,11 @@ def launch_and_show(name: str, options: LaunchOptions, **more: Any) -> None:
             ):
                 warnings.simplefilter("always", category)
             with advice.on_timeout(lambda: advice.launching(name, address)):
-                island = paxos_ray.launch(
-                    name, options.citizens, secret=secret.current(), **arguments
-                )
+                island = paxos_ray.launch(name, citizens, secret=secret.current(), **arguments)
         for warning in dict.fromkeys(str(caught.message) for caught in warned):
             say(f"paxos-ray: {warning}", style="yellow")
         launched = island.status()
-        _show(launched, options.as_json)
+        _show(launched, as_json)
         if is_embedded:
             _run_until_interrupted(launched, ray_cluster)
             return
