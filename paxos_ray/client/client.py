@@ -42,7 +42,8 @@ from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.errors import Malformed
-from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.level import OLDEST_SERVED, Feature
+from paxos_ray.machines.operations import kind_in_name, without_key
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     InvalidArgument,
@@ -175,6 +176,8 @@ class Client:
         response: Response[Any] = Response(weight)
         response.may_repeat = repeater_for(operation)
         trace(self.island, operation, response)
+        if self.level < Feature.NAMED_FIELDS:
+            operation = self._in_old_form(operation)
         if self.on_send is not None:
             self.on_send(None)
         if self._closed is not None:
@@ -186,6 +189,15 @@ class Client:
             self._calls.waiting.append((operation, response))
             self._wake()
         return response
+
+    def _in_old_form(self, operation: Operation) -> Operation:
+        """A write as an island below `Feature.NAMED_FIELDS` takes it: see `old_forms`."""
+        _, method, _ = without_key(operation)
+        if kind_in_name(method) != "actors":  # other clients need not import the store
+            return operation
+        from paxos_ray.machines.actors.methods.old_forms import for_level
+
+        return for_level(operation, self.level)
 
     def _queue_write(self, operation: Operation, response: Response[Any]) -> None:
         self._calls.waiting.append((operation, response))
@@ -253,6 +265,8 @@ class Client:
         if is_query:
             self._queue_query(operation, response, "linearizable")
         else:
+            if self.level < Feature.NAMED_FIELDS:
+                operation = self._in_old_form(operation)
             self._calls.waiting.append((operation, response))
             self._wake.from_loop()
         return True

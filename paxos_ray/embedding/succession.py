@@ -24,9 +24,10 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
+from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
 from paxos_ray.machines.actors.schema.keys import SLOTS
-from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, Commit
+from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, plain
 from paxos_ray.machines.actors.schema.run_rows import NOTE, RunPage, RunRow
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptRecord
 from paxos_ray.machines.actors.store import ActorStore
@@ -96,7 +97,7 @@ def _ending_groups(is_orderly: bool, replica: Replica) -> list[Operation]:
         operations += [change_of(name, Store.remove, id, None) for id in joined]
         gone = (*joined, *group.get("departed", ()))
         operations += [change_of(name, Store.free_permits, id) for id in gone]
-    return operations
+    return [for_level(each, replica.level) for each in operations]  # they pass no client
 
 
 def _ending_detached_steps(name: str, store: ActorStore, is_orderly: bool) -> Iterator[Operation]:
@@ -121,8 +122,9 @@ def _excusing_work(name: str, store: ActorStore) -> Iterator[Operation]:
         ]
         attempts = [AttemptRow(commit.slot, number, FAILED) for number in started]
         if rows or attempts:
-            fields = Commit(host, [commit], [], [], attempts, [], [], [], []).plain()
-            yield change_of(name, Store.commit_with_items, fields, [], rows)
+            yield change_of(
+                name, Store.commit_turns, host, [tuple(commit)], handled=plain(attempts), runs=rows
+            )
 
 
 def _leaving_notes(store: ActorStore, key: str, id: str) -> tuple[bytes, ...]:
