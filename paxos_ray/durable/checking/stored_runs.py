@@ -55,7 +55,8 @@ class StoredRuns:
         epochs = self._epochs(sorted(set(map(slot_of, keys))))
         requests: list[tuple[Any, ...]] = []
         for key, status in zip(keys, statuses, strict=True):
-            requests += ("state", key), ("journal", key, epochs[slot_of(key)], status.id, 0)
+            requests.append(("state and failure", key))
+            requests.append(("journal and version", key, epochs[slot_of(key)], status.id, 0))
         done = 0
         while done < len(statuses):
             answers = self._ask(Store.fetch, requests[2 * done :])
@@ -83,7 +84,7 @@ class StoredRuns:
 
     def actor(self, key: str) -> LoadedActor:
         """The actor with this encoded key."""
-        (actor,) = self._ask(Store.fetch, [("state", key)])
+        (actor,) = self._ask(Store.fetch, [("state and failure", key)])
         return LoadedActor(*actor or ())
 
     def items_of(self, key: str, request: PageRequest) -> ItemsPage:

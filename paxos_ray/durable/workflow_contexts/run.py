@@ -31,13 +31,11 @@ from paxos_ray.durable.workflows.loop import InlineExecutor
 from paxos_ray.durable.workflows.run import noting_runs
 from paxos_ray.durable.workflows.step_identity import Seen, digest_of
 from paxos_ray.handles.sending import Call, Message
-from paxos_ray.machines.actors.calls import Store, wire_name
-from paxos_ray.machines.actors.starts import is_start, unwrapped
+from paxos_ray.machines.actors.starts import recipient_of
 from paxos_ray.machines.errors import (
     InvalidArguments,
     NoContext,
 )
-from paxos_ray.machines.operations import unqualified
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import text
 from paxos_ray.released_names import keep_names
@@ -191,16 +189,12 @@ class RunContext(ContextOfRun):
         """Add a message that a handle sends. A full store does not refuse it, since a replay could
         not repeat that."""
         self._check_message(message)
-        target, method, arguments = unwrapped(message.operation)
-        if method == wire_name(Store.deliver):
-            _, method, *_ = arguments
-        elif is_start(message.operation):  # journals and histories have one name for a start
-            method = wire_name(Store.start_run)
+        target, method = recipient_of(message.operation)
         outgoing = Outgoing(message.operation, message.delay_ms, message.size)
         execution = self._execution
         seen = Seen()
         digest = digest_of(message.call, execution.version, seen)
-        recipient = f"{target}.{unqualified(method)}:{digest}"
+        recipient = f"{target}.{method}:{digest}"
         execution.send(recipient, outgoing)
         if seen.by_type and message.call and execution.reads_contents:
             execution.arguments.add_message(recipient, message.call)
