@@ -1,59 +1,56 @@
-"""Persists a citizen's state before it replies, so that it can restart under the same identity, and
-writes its checkpoints. See `storage.journal` for the rules."""
+"""Keeps a citizen's promises and its log on the disk, so that it can restart as the same voter.
+
+`storage.disk` writes each change of the Legislator in the background, by the rules in
+`storage.journal`. This module connects that to the citizen. It holds back entries and the outcomes
+of calls until they are durable, since no client may learn of a write that a crash could undo.
+
+It also decides when a *checkpoint* is written: a copy of the state on the disk, after which the log
+before it is no longer needed for a restart. `pending_checkpoint` writes one, and `restart` reads it
+again. While a checkpoint writes rows, further changes pile up in memory. If they become too many
+(`changed_rows`), committed entries wait before they are applied.
+"""
 
 from __future__ import annotations
 
 import logging
 import threading
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
-from itertools import chain
 from pathlib import Path
-from typing import Any
 from urllib.parse import unquote
 
 from paxos_ray.citizen.changed_rows import ChangedRows
+from paxos_ray.citizen.pending_checkpoint import PendingCheckpoint
 from paxos_ray.citizen.removal import Removal
-from paxos_ray.citizen.replay import Replayed, explain_unusable_state, read_with_applied, replay_log
-from paxos_ray.citizen.snapshots.chunks import PieceReader
+from paxos_ray.citizen.restart import Restart
 from paxos_ray.citizen.state import CitizenState
-from paxos_ray.core import Entry, Position
+from paxos_ray.core import Position
 from paxos_ray.core.log import NOTHING
-from paxos_ray.core.messages import Kept, Outcome
-from paxos_ray.machines import ClassNeeded, InvalidSnapshot, Replica
-from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.stored.tables import Checkpoint
-from paxos_ray.serving.history import copy_history, restore_history
-from paxos_ray.serving.pauses import Pacer
+from paxos_ray.core.messages import Outcome
+from paxos_ray.machines import Replica
 from paxos_ray.storage.applied import AppliedRecord
-from paxos_ray.storage.copy_totals import check_totals
 from paxos_ray.storage.directory import claim_directory
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom, Outdated
-from paxos_ray.storage.disk_waits import on_disk
 from paxos_ray.storage.file import (
     CitizenFile,
     FileOwner,
-    StoredLog,
-    decode_options,
     delete_files,
     file_name,
     size_on_disk,
 )
 from paxos_ray.storage.pairing import check_if_suspect, finish_checkpoint, new_label
-from paxos_ray.wire.codec import VERSION, seal, seal_into
+from paxos_ray.wire.codec import VERSION, seal
 from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.reports import CitizenReport
 
 log = logging.getLogger("paxos_ray")
 
 PROOF = "storage"
 """The purpose of the signature in a file, which shows whether its reader knows the secret."""
 
-_STEP_BYTES = 1 << 15  # about those of the rows in one step of a checkpoint
-_PAUSE_SHARE = 0.5  # of the time that writing rows takes
-_BATCH_WEIGHT = 2 << 20  # more than that of the entries in one pulse
-_BACKLOG_STEP = 1 << 20  # bytes: more than a pulse adds
+_BACKLOG_STEP = 1 << 20  # bytes of waiting entries that are applied at once: more than a pulse adds
+_MAX_CONVERSION_SHARE = 0.99  # the file gets larger than its rows, so the estimate can exceed 1
 _FILE_LOCK_TIMEOUT_S = 5.0  # a process that lists the files may have locked this one
 
 
@@ -72,14 +69,11 @@ class Persistence:
         if self.is_restart:
             file = CitizenFile(path, sync=sync, wait_s=_FILE_LOCK_TIMEOUT_S)
         else:
-            proof = state.credentials.under(identity.republic).sign(PROOF, b"")
-            options = seal((state.settings, state.target), version=VERSION)
-            owner = FileOwner(*identity[:3], unquote(path.parent.name), proof, options)
-            file = CitizenFile(path, owner, sync)
-            state.legislator.stored(state.clock.now(), NOTHING)
+            file = CitizenFile(path, _new_owner(state, path), sync)
+            state.legislator.stored(state.clock.now(), NOTHING)  # tells it that there is a disk
         try:
             if self.is_restart:
-                finish_checkpoint(file)  # before `Disk` deletes its pieces
+                finish_checkpoint(file)  # `Disk` would delete a checkpoint that is not adopted
                 check_if_suspect(file)
             self.record = AppliedRecord(path, sync)
         except BaseException:
@@ -97,92 +91,27 @@ class Persistence:
         self.was_synced = False
         """Whether it has resumed from a file whose writes were synced before their answers."""
         self.waits_for_rows = False
-        """Whether entries wait until a checkpoint has freed its rows, or are left from that."""
+        """Whether committed entries are not applied yet because of a checkpoint. Either they wait
+        for it to free its rows, or it has ended and they are still being applied in steps."""
         self._held_back: Sequence[Outcome] = ()  # outcomes that are not durable yet
-        self._is_checkpointing = False
-
-    # -- restarts -----------------------------------------------------------------------------
+        self._is_checkpointing = False  # whether a thread for a checkpoint is under way
 
     def resume(self) -> None:
         """Restore the replica and the Legislator from the file. Raises `StorageError`."""
-        state, disk, file = self._state, self.disk, self.disk.file
-        file.check_structure()
-        file.head()  # raises an error if the log has lost its end
-        owner, stateful = file.owner(), file.has_state()
-        options = decode_options(owner.about)
-        self.was_synced = options is not None and options[0].storage_sync
-        # The log can be as large as the state. Only the part that the island may not have trimmed
-        # is kept in memory, and the limits of the leader bound that part.
-        tail = 0
-        if stateful and options is not None:
-            limits = options[0].limits
-            tail = file.place_of_tail(limits.log_bytes + limits.queue_bytes + _BATCH_WEIGHT)
-        stored = read_with_applied(file, self.record, tail)
-        government = stored.government
-        if government is None or not government.lists(owner.id, owner.cookie):
-            file.delete()
-            raise StorageError(file.path, "this citizen was removed from the island")
-        size, replayed = 0, Replayed()
-        if stateful:
-            # With the same Python, the log was checked before, or written with it.
-            is_checked = options is not None and options[0].python == PYTHON
-            size, replayed = self._rebuild(stored, tail, is_checked)
-        self.altered = replayed.altered
-        disk.add_page_sums()  # only now: after a failed start, the earlier release can go on
-        if state.applied_log.replica.is_in_file:
-            self._state_file.file.add_page_sums(check_totals)
-            if options is None or options[0].launch != state.settings.launch:
-                self._state_file.file.renew_id()
-            self._state_file.maintain(state.applied_log.replica.stored)
-        owner = file.start_again()
-        disk.store_options(state.settings, state.target)
-        assert stored.start is not None
-        kept = Kept(
-            *(owner.republic, owner.cookie, stored.start, stored.entries, stored.promised),
-            *(stored.register, stateful, owner.starts),
-        )
-        state.legislator.resume(state.clock.now(), kept)
-        disk.resume(state.legislator, stored.reflected, size, replayed.weight)
-
-    def _rebuild(self, stored: StoredLog, tail: int, is_checked: bool) -> tuple[int, Replayed]:
-        """Restore the checkpoint, and replay the log, which `stored` has from the place `tail` on.
-        Returns the size of the checkpoint's state, too."""
-        file, applied_log = self.disk.file, self._state.applied_log
-
-        def entries() -> Iterator[Entry]:
-            earlier = file.entries_before(tail, stored.reflected or NOTHING)
-            return chain(following, earlier, stored.entries)
-
-        try:
-            size, following = (0, ()) if stored.reflected is None else self._read_checkpoint()
-            if not is_checked:
-                accepted = () if stored.register is None else stored.register.entries
-                applied_log.replica.check(chain(entries(), accepted))
-        except (ClassNeeded, InvalidSnapshot) as error:
-            raise StorageError(file.path, explain_unusable_state(error)) from None
-        lenient = self._state.identity.accepts_loss and not self._state.surroundings.was_restarted
-        began_s = time.thread_time()
-        replayed = replay_log(file.path, applied_log, entries(), self.record, lenient)
-        self._changed_rows.replay_s = time.thread_time() - began_s
-        return size, replayed
-
-    def _read_checkpoint(self) -> tuple[int, Sequence[Entry]]:
-        """Restore the state in the checkpoint. Returns its size in bytes, and the entries that the
-        checkpoint has beyond it."""
-        applied_log, reader = self._state.applied_log, PieceReader(self.disk.file.pieces())
-        reader.restore(applied_log.replica)
-        applied_log.restart()
-        size, following = reader.read_bytes, reader.following()
-        restore_history(applied_log, reader.rest())
-        return size, following
+        resumed = Restart(self._state, self.disk, self.record, self._changed_rows).run()
+        self.altered = resumed.altered
+        self.was_synced = resumed.was_synced
 
     # -- the log; the caller holds the lock ---------------------------------------------------
 
     def durable_part(
         self, outcomes: Sequence[Outcome], top: Position | None
     ) -> tuple[Sequence[Outcome], Position | None]:
-        """The outcomes that are durable by now, among these and those that were held back; and the
-        position up to which the log may be applied."""
+        """Limit the Legislator's decisions to what is safe to act on. It has decided the `outcomes`
+        of proposals, and committed its log up to `top`.
+
+        Returns the outcomes that may be passed on now, including any that an earlier call has held
+        back, and the position up to which the log may be applied."""
         disk = self.disk
         disk.follow(self._state.legislator)
         replica = self._state.applied_log.replica
@@ -190,7 +119,7 @@ class Persistence:
         if top is not None and (must_wait or self.waits_for_rows):
             top = self._step_towards(top, must_wait)
         elif disk.may_apply and not self._held_back:
-            return outcomes, top
+            return outcomes, top  # the usual case: nothing has to wait
         if not disk.may_apply and top is not None:
             top = min(top, disk.top)
         waiting = (*self._held_back, *outcomes)
@@ -199,9 +128,12 @@ class Persistence:
         return durable, top
 
     def _step_towards(self, top: Position, must_wait: bool) -> Position:
-        """How far entries that wait for a checkpoint may be applied now. Afterwards that is a few
-        at a time, so that the citizen answers, and the next checkpoint begins in time."""
-        legislator, applied = self._state.legislator, self._state.applied_log.replica.applied
+        """The position up to which entries that have waited for a checkpoint may be applied now.
+
+        While they `must_wait`, none is. After that, only a few are applied at a time, so that the
+        citizen answers in between, and the next checkpoint can begin in time."""
+        legislator = self._state.legislator
+        applied = self._state.applied_log.replica.applied
         step = () if must_wait else legislator.log.since(applied, _BACKLOG_STEP, _BACKLOG_STEP)
         end = min(top, step[-1].position if step else applied)
         self.waits_for_rows = end < top and legislator.stateful
@@ -215,31 +147,36 @@ class Persistence:
         if top != legislator.stored_top:
             legislator.stored(now, top)
 
-    def status_fields(self) -> dict[str, Any]:
-        """The fields of `CitizenReport` that describe the file."""
+    def add_to_report(self, report: CitizenReport) -> CitizenReport:
+        """This report, with the fields that describe the files."""
         disk, entries = self.disk, self._state.legislator.log
         unwritten = entries.after(disk.top)
         is_in_file = self._state.applied_log.replica.is_in_file
         moving_bytes = self._changed_rows.moving_bytes
         file_bytes = self._state_file.size_bytes if is_in_file or moving_bytes else None
-        return {
-            "storage_file": str(disk.file.path),
-            "storage_bytes": size_on_disk(disk.file.path),
-            "storage_lag": len(entries if unwritten is None else unwritten),
-            "checkpoint": disk.checkpoint,
-            "storage_writes": disk.writes,
-            "state_file_bytes": file_bytes,
-            "lacks_page_sums": self._state_file.lacks_page_sums or not disk.file.has_page_sums,
-            "scanned_at": self._state_file.scanned_at,
-            "conversion": min((file_bytes or 0) / moving_bytes, 0.99) if moving_bytes else None,
-        }
+        conversion = None
+        if moving_bytes:
+            conversion = min((file_bytes or 0) / moving_bytes, _MAX_CONVERSION_SHARE)
+        return report._replace(
+            storage_file=str(disk.file.path),
+            storage_bytes=size_on_disk(disk.file.path),
+            storage_lag=len(entries if unwritten is None else unwritten),
+            checkpoint=disk.checkpoint,
+            storage_writes=disk.writes,
+            state_file_bytes=file_bytes,
+            lacks_page_sums=self._state_file.lacks_page_sums or not disk.file.has_page_sums,
+            scanned_at=self._state_file.scanned_at,
+            conversion=conversion,
+        )
 
     # -- checkpoints --------------------------------------------------------------------------
 
     def adopt_snapshot(self, copy: CheckpointWriter, position: Position, replica: Replica) -> None:
-        """Make the copy of the snapshot that `replica` has installed, whose state is at `position`,
-        the first checkpoint. It must be on the disk before others learn that this citizen has the
-        state. Raises `LookupError` if the log does not continue it, and `NoRoom`."""
+        """Make a donor's snapshot the first checkpoint. The `replica` has installed it, its state
+        is at `position`, and `copy` has stored its bytes as they arrived.
+
+        It must be on the disk before others learn that this citizen has the state. Raises
+        `LookupError` if the log does not continue it, and `NoRoom`."""
         legislator = self._state.legislator
         self.disk.follow(legislator)
         if replica.is_in_file:
@@ -255,23 +192,31 @@ class Persistence:
         """Write a checkpoint in the background, if one is due."""
         if not self._state.legislator.stateful or self._is_checkpointing:
             return
-        disk, replica = self.disk, self._state.applied_log.replica
-        if replica.is_in_file:
-            is_due = self._changed_rows.are_due(replica)
-        else:
-            # The state may have grown with the log. A checkpoint would then write the same bytes
-            # again. Another thread writes the log, so its last entries may not be in the state yet.
-            is_due = self._changed_rows.should_move(replica) or (
-                disk.is_due
-                and disk.log_outweighs(replica.actor_bytes)
-                and disk.top <= replica.applied
-            )
-        if is_due or (self._lacks_erasure(replica.erased_at) and self._may_write_erasure):
+        replica = self._state.applied_log.replica
+        if self._is_due(replica) or (
+            self._lacks_erasure(replica.erased_at) and self.disk.is_ready and self.has_room
+        ):
             self._start_checkpoint()
 
+    def _is_due(self, replica: Replica) -> bool:
+        """Whether enough has changed since the last checkpoint, or the tables should move."""
+        if replica.is_in_file:
+            return self._changed_rows.are_due(replica)
+        if self._changed_rows.should_move(replica):
+            return True
+        # If the state has grown with the log, a checkpoint would only write the same bytes again.
+        # The two can be compared only once all of the log on the disk is applied to the state.
+        disk = self.disk
+        return (
+            disk.is_due and disk.log_outweighs(replica.actor_bytes) and disk.top <= replica.applied
+        )
+
     def write_erasure(self, position: Position) -> Position | None:
-        """Have the erasure at this position written to the state file, or the latest for `NOTHING`.
-        Returns its position, unless no copy would get its rows. The caller holds the lock."""
+        """Start a checkpoint if the state file still has the rows of an erased actor, which a copy
+        of the file would get. The caller holds the lock.
+
+        `position` is that of the erasure, or `NOTHING` for the latest one. Returns the position
+        that the caller must wait for, or None if the file has no such rows."""
         replica = self._state.applied_log.replica
         erased_at = replica.erased_at if position == NOTHING else position
         has_file = replica.is_in_file or self._changed_rows.moving_bytes
@@ -287,11 +232,8 @@ class Persistence:
         return not self._changed_rows.is_postponed
 
     def _lacks_erasure(self, erased_at: Position | None) -> bool:
+        """Whether the last checkpoint is from before this erasure, and so has the erased data."""
         return erased_at is not None and (self.disk.checkpoint or NOTHING) < erased_at
-
-    @property
-    def _may_write_erasure(self) -> bool:
-        return self.disk.is_ready and self.has_room
 
     def _start_checkpoint(self) -> None:
         self._is_checkpointing = True
@@ -304,9 +246,9 @@ class Persistence:
             self._is_checkpointing = False
 
     def rows_if_due(self, applied_s: float = 0.0) -> None:
-        """Write the changes of a state file in a checkpoint, if one is due. A follower has few
-        ticks. `applied_s` is the processor time of the entries that were applied since the last
-        call."""
+        """Call this after entries were applied, which took `applied_s` of processor time. If the
+        tables are in the state file, it starts a checkpoint that is due. Their changes could fill
+        the memory before the next tick, since a follower has few ticks."""
         self._changed_rows.replay_s += applied_s
         # Before a coordinator calls, a checkpoint would make an unfinished restore look complete.
         if self._state.applied_log.replica.is_in_file and self._state.has_coordinator:
@@ -319,7 +261,7 @@ class Persistence:
         position = self._try_checkpoint(portable=True)
         self.disk.truncate_wal()
         if self._state.applied_log.replica.is_in_file:
-            with suppress(StorageError):  # the changes then stay in the journal
+            with suppress(StorageError):  # the changes then stay in the write-ahead log
                 self._state_file.file.truncate_wal()
         return position
 
@@ -335,6 +277,8 @@ class Persistence:
             raise StorageError(error.path, error.why) from None
 
     def _try_checkpoint(self, portable: bool = False) -> Position | None:
+        """As `_checkpoint`, but returns None after failures that do the citizen no harm: its log
+        still has all that the checkpoint would have had."""
         try:
             return self._checkpoint(portable)
         except NoRoom as error:
@@ -361,86 +305,25 @@ class Persistence:
                         return None
                     replica = state.applied_log.replica
                     if portable:
-                        replica.renew()
+                        replica.renew()  # replaces what only this Python could load
                     write = self._begin_checkpoint(replica)
                 return write()
         finally:
             self._is_checkpointing = False
 
     def _begin_checkpoint(self, replica: Replica) -> Callable[[], Position | None]:
-        """Copy the state; the caller holds the lock. Returns a function that does the rest."""
-        state, disk = self._state, self.disk
-        applied, minimum, recorded = replica.applied, state.legislator.minimum, self.record.last
-        history = copy_history(state.applied_log)
-        rows: Checkpoint | None = None
-        if replica.is_in_file or self._changed_rows.should_move(replica, at_once=True):
-            self._changed_rows.begin(replica)
-            rows, *copies = replica.checkpoint()
-        else:
-            copies = [replica.snapshot()]
+        """Copy the state; the caller holds the lock. Returns a function that writes the copy."""
+        pending = PendingCheckpoint(
+            self._state,
+            replica,
+            self.disk,
+            self.record,
+            self._changed_rows,
+            entries_wait=lambda: self.waits_for_rows,
+        )
+        return pending.schedule()
 
-        def write_pieces(writer: CheckpointWriter) -> None:
-            seal_into(writer, copies.pop())
-            writer.end_state()
-            for part in chain([()], history):  # first the entries beyond the state: none
-                seal_into(writer, part, VERSION)
-
-        def write() -> Position | None:
-            writer = disk.begin()
-            writer.is_outdated = lambda: state.applied_log.replica is not replica or disk.is_stopped
-            if rows is None:
-                write_pieces(writer)
-            else:
-                self._write_with_rows(replica, rows, applied, writer, write_pieces)
-            if not disk.adopt(writer, applied, minimum):
-                return None
-            with state.lock:
-                on_disk(self.record.drop_before, recorded)
-            return applied
-
-        return write if rows is None else self._state_file.submit(write).result
-
-    def _write_with_rows(
-        self,
-        replica: Replica,
-        rows: Checkpoint,
-        position: Position,
-        head: CheckpointWriter,
-        write_head: Callable[[CheckpointWriter], None],
-    ) -> None:
-        """Write the head, and then the rows: see `storage.pairing`."""
-        disk, tables, is_first = self.disk, replica.stored, not replica.is_in_file
-        assert tables is not None
-        label = new_label(position)
-
-        def on_step() -> bool:
-            disk.checkpoint_bytes += _STEP_BYTES
-            self._changed_rows.steps += 1
-            if head.is_outdated():
-                raise Outdated
-            pause.share = 0.0 if self.waits_for_rows else _PAUSE_SHARE
-            pause()
-            return self.waits_for_rows
-
-        try:
-            write_head(head)
-            disk.add_label(head, label)
-            pause = Pacer()
-            self._state_file.write(tables, rows, label, on_step)
-        except Exception:
-            disk.give_up(head)
-            with self._state.lock:
-                if not head.is_outdated():
-                    tables.give_up()
-                self._changed_rows.end()
-            if is_first:
-                self._state_file.delete_unused()
-            raise
-        with self._state.lock:
-            tables.finish(rows)
-            self._changed_rows.end()
-            if not head.is_outdated():
-                self._state_file.maintain(tables)
+    # -- the end ------------------------------------------------------------------------------
 
     def check_ownership(self) -> None:
         """End the citizen if its file was deleted, or if another process has opened it."""
@@ -465,6 +348,19 @@ class Persistence:
         self._removal.has_begun = True
         self._state_file.maintain(None)
         delete_files(self.disk.file.path)
+
+
+def _new_owner(state: CitizenState, path: Path) -> FileOwner:
+    """The description of a citizen that its new file at `path` begins with."""
+    identity = state.identity
+    return FileOwner(
+        id=identity.id,
+        republic=identity.republic,
+        cookie=identity.cookie,
+        island=unquote(path.parent.name),
+        proof=state.credentials.under(identity.republic).sign(PROOF, b""),
+        about=seal((state.settings, state.target), version=VERSION),
+    )
 
 
 def _is_durable(outcome: Outcome, top: Position | None) -> bool:

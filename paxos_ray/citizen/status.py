@@ -110,7 +110,7 @@ class StatusReporter:
         stuck_object, stuck_method, stuck_s = self._watchdog.stuck or (None, None, None)
         meter = self._state.maintenance.quota_watch.meter if view.role == "writer" else None
         progress = self._catch_up()
-        return CitizenReport(
+        report = CitizenReport(
             id=view.id,
             pid=os.getpid(),
             node=self._state.node,
@@ -129,7 +129,6 @@ class StatusReporter:
             stream_from=applied_log.tail.earliest,
             event_weight=applied_log.event_feed.ring.weight,
             events_from=applied_log.event_feed.ring.earliest,
-            **({} if self._persistence is None else self._persistence.status_fields()),
             **({} if self._archiver is None else self._archiver.report()),
             sync_s=self._pace.sync_s,
             sessions=applied_log.replica.sessions,
@@ -150,3 +149,4 @@ class StatusReporter:
                 **applied_log.replica.query(REGISTRY, "actors"),
             },
         )
+        return report if self._persistence is None else self._persistence.add_to_report(report)

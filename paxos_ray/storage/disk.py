@@ -11,6 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 from weakref import WeakSet
 
@@ -62,6 +63,12 @@ not wait long."""
 
 class NoRoom(StorageError):
     """A checkpoint was abandoned for lack of space. The log can still be written."""
+
+
+def no_room_for_state(path: Path, detail: str = "") -> NoRoom:
+    """The error for a state file that does not fit on its disk."""
+    why = "the state cannot be stored, because the disk is full"
+    return NoRoom(path, f"{why}: {detail}" if detail else why)
 
 
 class Outdated(Exception):

@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterator
 from typing import IO, Final, NamedTuple
 
 from paxos_ray.machines.values.plain_pickle import dumps, loads
-from paxos_ray.storage import state_file
+from paxos_ray.storage import state_rows
 from paxos_ray.storage.database import rows_of, used_bytes_in
-from paxos_ray.storage.state_file import ID_BYTES, Numbers, SqliteStateFile, new_id, numbers_in
+from paxos_ray.storage.state_file import SqliteStateFile
+from paxos_ray.storage.state_rows import ID_BYTES, Numbers, checked_numbers_in, new_id, numbers_in
 from paxos_ray.wire.errors import StorageError
 
 PART_BYTES: Final = 4 << 20
@@ -108,7 +109,7 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
     positions of the copy have the name of the `sender`."""
     with file.connection() as db:
         db.execute("BEGIN")
-        numbers = file.checked_numbers_in(db)
+        numbers = checked_numbers_in(db, file.path)
         source = sender.encode() + numbers.id
         # A mark from before the copy began concerns no row that the copy has got.
         if position.source != source or numbers.purged > max(position.last, position.began):
@@ -119,17 +120,20 @@ def read_part(file: SqliteStateFile, position: CopyPosition, sender: str = "") -
         rows = []
         while last < numbers.last and size < PART_BYTES:
             after = last
-            found, has_more_rows = file.rows_after(db, after)
-            last = found[-1][-1] if has_more_rows else numbers.last
+            found = file.rows_after(db, after)
+            last = found.last_number if found.may_have_more else numbers.last
             query = "SELECT * FROM mark WHERE number > ? AND number <= ? ORDER BY number LIMIT ?"
-            most = state_file.ROWS_PER_STATEMENT
+            most = state_rows.ROWS_PER_STATEMENT
             removals = rows_of(db, query, (max(after, position.began), last, most))
             if len(removals) == most:
                 last, _, _ = removals[-1]
-            live = [row for row in found if row[0] != b"" and row[-1] <= last]
-            numbered = [(row[-1], file.checked(row)) for row in live]
-            size += sum(2 * len(key) + len(value) for key, value, *_ in found)
-            size += _ROW_BYTES * (len(found) + len(removals))
+            numbered = [
+                (number, file.checked((key, value, checksum)))
+                for key, value, checksum, number in found.rows
+                if key != b"" and number <= last
+            ]
+            size += sum(2 * len(key) + len(value) for key, value, *_ in found.rows)
+            size += _ROW_BYTES * (len(found.rows) + len(removals))
             marks += removals
             rows += numbered
         head = list(file.head_in(db)) if last == numbers.last else None

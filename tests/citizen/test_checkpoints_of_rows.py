@@ -143,8 +143,8 @@ def test_the_scan_ends_a_citizen_that_lacks_a_row(voter, monkeypatch):
         db.execute("DELETE FROM row WHERE number = (SELECT max(number) FROM row)")
     ended = threading.Event()
     monkeypatch.setattr("paxos_ray.serving.applied_log.end_process", ended.set)
-    monkeypatch.setattr(state_file, "_FIRST_SCRUB_S", 0)
-    monkeypatch.setattr(state_file, "SCRUB_SHARE", 1)
+    monkeypatch.setattr(state_file, "_FIRST_DAMAGE_SCAN_S", 0)
+    monkeypatch.setattr(state_file, "DAMAGE_SCAN_SHARE", 1)
     damaged = voter.restart_from(directory)
     assert ended.wait(SOON_S)
     with pytest.raises(StorageError, match=WRONG_TOTALS):

@@ -28,7 +28,7 @@ def own(voter, monkeypatch):
         raise Ended
 
     monkeypatch.setattr("paxos_ray.serving.applied_log.end_process", end)
-    monkeypatch.setattr(state_file, "_FIRST_SCRUB_S", 3_600)
+    monkeypatch.setattr(state_file, "_FIRST_DAMAGE_SCAN_S", 3_600)
     monkeypatch.setattr(state_file.OwnStateFile, "_purge", lambda _: 3_600)
     voter.convert()
     return voter.state.state_file
@@ -53,7 +53,7 @@ def scan_step(voter):
     """Returns whether the scan goes on."""
     own = voter.state.state_file
     own.submit(bool).result()
-    return own._look_for_damage() != state_file.SCRUB_PAUSE_S
+    return own._look_for_damage() != state_file.DAMAGE_SCAN_PAUSE_S
 
 
 def scan(voter):
@@ -146,9 +146,7 @@ def test_the_scan_goes_on_after_a_restart(voter, monkeypatch, is_record_stale):
     voter.endpoints.save()
     if is_record_stale:
         voter.add_keys(1)
-        restarted = voter.killed_in_a_checkpoint(
-            monkeypatch, state_file.OwnStateFile, "_purge_cleared"
-        )
+        restarted = voter.killed_in_a_checkpoint(monkeypatch, state_file.Garbage, "purge_urgent")
     else:
         restarted = voter.restart_from(voter.copy_files())
     restarted.endpoints.save()

@@ -96,7 +96,7 @@ def crash_with_full_journals(voter):
     voter.add_keys(1)
     assert voter.has_answered_all()
     voter.persistence.disk.flush()
-    voter.state.state_file.file.renew_id()
+    voter.state.state_file.file.change_id()
     return voter.copy_files()
 
 

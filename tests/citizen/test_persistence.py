@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import DurableList, Position, StorageError, testing
-from paxos_ray.citizen import persistence, value_service
+from paxos_ray.citizen import pending_checkpoint, persistence, value_service
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.machines import Replica, encode_open
@@ -34,7 +34,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     """One is still being written in the background when the island is shut down."""
     identity = Identity("founder", "republic", "republic", founder=True)
     citizen = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
-    begun, go_on, write = threading.Event(), threading.Event(), persistence.seal_into
+    begun, go_on, write = threading.Event(), threading.Event(), pending_checkpoint.seal_into
 
     def slowly(*arguments: Any) -> None:
         if not begun.is_set():
@@ -42,7 +42,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
             go_on.wait(SOON_S)
         write(*arguments)
 
-    monkeypatch.setattr(persistence, "seal_into", slowly)
+    monkeypatch.setattr(pending_checkpoint, "seal_into", slowly)
     older = threading.Thread(target=citizen.citizen.persistence._checkpoint)
     older.start()
     assert begun.wait(SOON_S)
@@ -195,7 +195,7 @@ def test_a_checkpoint_of_a_dropped_state_is_abandoned(
         writer.write(bytes(PIECE_BYTES))
         endpoints.citizen.state.applied_log.replica = Replica()
 
-    monkeypatch.setattr(persistence, "seal_into", write)
+    monkeypatch.setattr(pending_checkpoint, "seal_into", write)
     assert endpoints.save() is None
     assert endpoints.pause_writes(0) == PIECE_BYTES
 

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from paxos_ray import StorageError
-from paxos_ray.citizen import changed_rows, persistence, state_file
+from paxos_ray.citizen import changed_rows, incoming_copy, persistence, state_file, state_garbage
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.chunks import SnapshotWriter, in_store
@@ -93,8 +93,8 @@ def founder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Founder:
 def test_a_restored_citizen_purges_its_state_file(
     founder: Founder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_file, "KEEP_MARKS_S", 0.0)
-    monkeypatch.setattr(state_file, "_PURGE_INTERVAL_S", 0.05)
+    monkeypatch.setattr(state_garbage, "KEEP_MARKS_S", 0.0)
+    monkeypatch.setattr(state_garbage, "PURGE_INTERVAL_S", 0.05)
     assert founder.save()
     restored = Founder(tmp_path / "second", founder.as_backup())
     restored.call(("", "retire", ("counter",)))
@@ -222,8 +222,8 @@ def rows_in(own: state_file.OwnStateFile, table: str) -> int:
 def test_garbage_does_not_pile_up_while_one_checkpoint_follows_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, garbage: str
 ) -> None:
-    monkeypatch.setattr("paxos_ray.storage.state_file.ROWS_PER_STATEMENT", 10)
-    monkeypatch.setattr(state_file, "KEEP_MARKS_S", 0.0)
+    monkeypatch.setattr("paxos_ray.storage.state_rows.ROWS_PER_STATEMENT", 10)
+    monkeypatch.setattr(state_garbage, "KEEP_MARKS_S", 0.0)
     own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
     tables = own.new_tables()
     rows = tables.open("items")
@@ -239,7 +239,7 @@ def test_garbage_does_not_pile_up_while_one_checkpoint_follows_another(
 def test_rows_that_slow_reads_down_are_purged_first_and_without_delay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.storage.state_file.ROWS_PER_STATEMENT", 10)
+    monkeypatch.setattr("paxos_ray.storage.state_rows.ROWS_PER_STATEMENT", 10)
     own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
     tables = own.new_tables()
     for number in range(1_000):
@@ -326,7 +326,7 @@ def test_the_room_for_a_copy_includes_that_for_sorting_its_keys(
     save_while_entries_wait(donor, tables)
     monkeypatch.setattr("paxos_ray.storage.state_copy.PART_BYTES", 1)
     capacity = donor.size_bytes + (1_200_000 if fits else 500_000)
-    monkeypatch.setattr(state_file, "usable_bytes", lambda path: capacity - size_on_disk(path))
+    monkeypatch.setattr(incoming_copy, "usable_bytes", lambda path: capacity - size_on_disk(path))
     own = state_file.OwnStateFile(tmp_path / "b.citizen", sync=False, cache_bytes=0)
     part = read_part(donor.file, own.unfinished_copy())
     with nullcontext() if fits else pytest.raises(StorageError, match="the disk is full"):
@@ -341,7 +341,7 @@ def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
 ) -> None:
     assert founder.save()
     backup = founder.as_backup()
-    monkeypatch.setattr(state_file, "usable_bytes", lambda _: 1_000)
+    monkeypatch.setattr(incoming_copy, "usable_bytes", lambda _: 1_000)
     with pytest.raises(StorageError, match="the disk is full") as raised:
         Founder(tmp_path / "restored", backup)
     last_line = traceback.format_exception_only(raised.value)[-1]

@@ -137,7 +137,7 @@ def test_an_island_stops_when_its_folder_is_deleted(embed, tmp_path, writes):
     [
         "paxos_ray.citizen.persistence.check_if_suspect",
         "paxos_ray.citizen.persistence.AppliedRecord",
-        "paxos_ray.citizen.persistence.replay_log",
+        "paxos_ray.citizen.restart.replay_log",
         "paxos_ray.citizen.citizen.StatusReporter",
         "paxos_ray.embedding.running.end_owner",
     ],

@@ -18,11 +18,19 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from paxos_ray.citizen.pending_checkpoint import PendingCheckpoint
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.snapshots.installer import SnapshotInstaller
 from paxos_ray.citizen.snapshots.transfer import SnapshotTransfer
 from paxos_ray.citizen.state_file import OwnStateFile
-from paxos_ray.storage import disk, page_copy, page_source, state_copy, state_file
+from paxos_ray.storage import (
+    disk,
+    page_copy,
+    page_source,
+    state_copy,
+    state_file,
+    state_transaction,
+)
 from tests.support.soon import until
 
 FOLDER = "TRAPS_FOLDER"
@@ -78,7 +86,7 @@ def patch_workers() -> None:
         (disk, "MIN_LOG_BYTES"),
         (state_copy, "PART_BYTES"),
         (state_file, "READ_BYTES"),
-        (state_file, "FIRST_COMMIT_BYTES"),
+        (state_transaction, "FIRST_COMMIT_BYTES"),
     ]:
         patch.object(module, name, _SMALL_BYTES).start()
     patch.object(page_source, "PAGES_PER_PART", _SMALL_BYTES // page_source.PAGE_BYTES).start()
@@ -89,12 +97,12 @@ def patch_workers() -> None:
     errors.addFilter(lambda record: not _is_of_removed_citizen(record.getMessage()))
     logging.getLogger("paxos_ray").addHandler(errors)
 
-    def kind_of_checkpoint(_, replica, *__):
-        return "checkpoint" if replica.is_in_file else "conversion"
+    def kind_of_checkpoint(pending, *_):
+        return "checkpoint" if pending._replica.is_in_file else "conversion"
 
     _log_failed_start("__init__")
     _log_failed_start("resume")
-    _add_work(Persistence, "_write_with_rows", kind_of_checkpoint)
+    _add_work(PendingCheckpoint, "_write_with_rows", kind_of_checkpoint)
     _add_work(SnapshotInstaller, "_install", lambda *_: "receiver")
     _add_work(SnapshotTransfer, "next_part", lambda *_: "donor")
     _add_point(disk.Disk, "add_label", "after the head")

@@ -155,7 +155,7 @@ def main(first, end, *options):
     do_without_ray(patch)
     patch.setattr(Disk, "_run_background", lambda _: None)
     patch.setattr("paxos_ray.citizen.state_file.OwnStateFile._purge", lambda _: 3_600)
-    patch.setattr("paxos_ray.citizen.state_file._FIRST_SCRUB_S", 86_400)
+    patch.setattr("paxos_ray.citizen.state_file._FIRST_DAMAGE_SCAN_S", 86_400)
     patch.setattr("paxos_ray.serving.applied_log.end_process", lambda: os._exit(Verdict.NOTICED))
     logging.disable()
     counts = Counter()

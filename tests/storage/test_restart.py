@@ -350,7 +350,7 @@ def test_an_earlier_file_gets_the_checksums_of_its_pages_once(tmp_path, monkeypa
             for _ in range(2):
                 own.add_page_sums()
                 rows.add_page_sums(bool)
-                rows.renew_id()
+                rows.change_id()
                 assert len(copies) == 4, "each file goes into memory and back"
     assert fault(str(path)) is None
 

@@ -16,7 +16,7 @@ from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.machines.stored.tables import Outdated, StoredTables
 from paxos_ray.machines.values.digest import hash_entry, run_steps
-from paxos_ray.storage import copy_totals, state_copy, state_file
+from paxos_ray.storage import copy_totals, state_copy, state_file, state_rows, state_transaction
 from paxos_ray.storage.copy_totals import PassingParts, RowSums, WrongTotals
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.state_copy import is_up_to_date, position_of, read_part, write_part
@@ -221,9 +221,9 @@ class Trial:
 
 @pytest.fixture
 def small_steps(monkeypatch):
-    monkeypatch.setattr(state_file, "ROWS_PER_STATEMENT", 5)
+    monkeypatch.setattr(state_rows, "ROWS_PER_STATEMENT", 5)
     monkeypatch.setattr(state_file, "READ_BYTES", 200)
-    monkeypatch.setattr(state_file, "FIRST_COMMIT_BYTES", 100)
+    monkeypatch.setattr(state_transaction, "FIRST_COMMIT_BYTES", 100)
     monkeypatch.setattr(state_file, "_PURGES_PER_TRANSACTION", 1)
     monkeypatch.setattr(state_copy, "PART_BYTES", 700)
     monkeypatch.setattr(copy_totals, "KEYS_PER_PASS", 100)
@@ -362,7 +362,7 @@ def test_a_part_that_does_not_continue_a_copy_is_refused(path, monkeypatch):
 
 def test_a_copy_builds_its_index_once_and_again_after_an_interruption(path, monkeypatch):
     monkeypatch.setattr(state_copy, "PART_BYTES", 1)
-    monkeypatch.setattr(state_file, "INSTRUCTIONS_PER_STEP", 10)
+    monkeypatch.setattr(state_transaction, "INSTRUCTIONS_PER_STEP", 10)
     folder = path.with_name("it's \udcff")
     folder.mkdir()
 

@@ -16,7 +16,13 @@ import pytest
 from paxos_ray.machines.stored import file_rows
 from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
-from paxos_ray.storage import copy_totals, database, state_copy, state_file
+from paxos_ray.storage import (
+    copy_totals,
+    database,
+    state_copy,
+    state_rows,
+    state_transaction,
+)
 from paxos_ray.storage.copy_totals import PassingParts, RowSums, WrongTotals
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.page_copy import is_fit_for_pages
@@ -36,15 +42,15 @@ from paxos_ray.storage.state_file import (
     is_damage,
     is_lack_of_space,
     may_be_damage,
-    new_id,
 )
+from paxos_ray.storage.state_rows import new_id
 from paxos_ray.wire.errors import StorageError
 from tests.support.files import open_files
 
 
 @pytest.fixture
 def file(tmp_path, monkeypatch):
-    monkeypatch.setattr(state_file, "ROWS_PER_STATEMENT", 2)
+    monkeypatch.setattr(state_rows, "ROWS_PER_STATEMENT", 2)
     with closing(SqliteStateFile(tmp_path / "state", create=True, sync=False)) as file:
         yield file
 
@@ -103,7 +109,7 @@ def test_a_copy_begins_again_if_its_source_gets_another_id(file, tables):
     assert read_part(file, part.after, "donor").size == 0
     rows = file.scan(b"", b"\xff", False, 99).rows
     assert part.size == sum(2 * len(key) + len(value) + 40 for key, value in rows)
-    file.renew_id()
+    file.change_id()
     assert not is_up_to_date(file, part.after)
     assert read_part(file, part.after, "donor").size == part.size
 
@@ -117,7 +123,7 @@ def test_a_scan_goes_on_after_each_restart(file, tables, monkeypatch, has_moved_
         return goes_on
 
     monkeypatch.setattr(file_rows, "PAGE", 10)
-    monkeypatch.setattr(state_file, "ROWS_PER_STATEMENT", 20)
+    monkeypatch.setattr(state_rows, "ROWS_PER_STATEMENT", 20)
     assert all(step_after_restart() for _ in range(3 + 2 + 1))
     assert DamageScan(file, tables.load()).ended_at is None
     if has_moved_on:  # the sums so far are those of another checkpoint
@@ -206,7 +212,7 @@ def test_a_file_that_is_refused_or_closed_is_not_left_open(file, tables, tmp_pat
     (tmp_path / "copy").replace(file.path)
     errors = []  # they keep the connections from being collected
     for use in (
-        file.renew_id,
+        file.change_id,
         lambda: SqliteStateFile(tmp_path / "other"),
         lambda: CitizenFile(tmp_path / "other"),
     ):
@@ -230,7 +236,7 @@ def test_a_purge_gets_past_newer_rows_and_nothing_reads_the_older_ones(file, tab
 
 @pytest.mark.parametrize(("head", "kept"), [([], 4), ([b"head"], 0)])
 def test_only_a_file_without_a_head_commits_in_parts(file, monkeypatch, head, kept):
-    monkeypatch.setattr(state_file, "FIRST_COMMIT_BYTES", 6)
+    monkeypatch.setattr(state_transaction, "FIRST_COMMIT_BYTES", 6)
     with file.transaction() as transaction:
         transaction.set_head(head)
     with contextlib.suppress(KeyboardInterrupt), file.transaction() as transaction:
@@ -242,7 +248,7 @@ def test_only_a_file_without_a_head_commits_in_parts(file, monkeypatch, head, ke
 
 def test_a_journal_has_one_transaction_and_is_put_back_if_it_is_deleted(file, tables):
     journal = Path(f"{file.path}-wal")
-    file.renew_id()
+    file.change_id()
     size = file.wal_bytes
     journal.unlink()
     with file.transaction() as transaction:
@@ -259,11 +265,11 @@ def test_a_journal_has_one_transaction_and_is_put_back_if_it_is_deleted(file, ta
 def test_each_use_notices_an_earlier_copy_in_place_of_the_file(file, tables):
     file.truncate_wal()
     earlier = file.path.read_bytes()
-    file.renew_id()
+    file.change_id()
     file.truncate_wal()
-    file.renew_id()
+    file.change_id()
     file.path.write_bytes(earlier)
-    for use in (file.numbers, lambda: file.get([b"key"]), file.truncate_wal, file.renew_id):
+    for use in (file.numbers, lambda: file.get([b"key"]), file.truncate_wal, file.change_id):
         with pytest.raises(Damaged, match="replaced"):
             use()
 
@@ -276,7 +282,7 @@ def test_an_index_is_sorted_beside_its_file_and_can_be_interrupted(file, tables,
     def stop():
         raise LookupError(*folders())
 
-    monkeypatch.setattr(state_file, "INSTRUCTIONS_PER_STEP", 50)
+    monkeypatch.setattr(state_transaction, "INSTRUCTIONS_PER_STEP", 50)
     with file.transaction() as transaction:
         transaction.drop_index()
     with pytest.raises(StorageError) as caught, file.transaction() as transaction:

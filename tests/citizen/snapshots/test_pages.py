@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from paxos_ray import StorageError
-from paxos_ray.citizen import state_file
+from paxos_ray.citizen import incoming_copy
 from paxos_ray.citizen.snapshots import installer, rows
 from paxos_ray.citizen.snapshots.pages import page_request_in
 from paxos_ray.citizen.state_file import OwnStateFile
@@ -136,7 +136,7 @@ def test_changes_during_a_long_check_come_as_rows(join, monkeypatch):
 
     def finish_slowly(on_step):
         join.change(30)
-        join.donor._needed.clear()  # as after `KEEP_MARKS_S`
+        join.donor._garbage._needed_after.clear()  # as after `KEEP_MARKS_S`
         sums = finish(on_step)
         join.donor._purge()
         return sums
@@ -230,7 +230,7 @@ def test_after_a_large_deletion_the_copy_is_smaller(join):
 
 
 def test_a_copy_without_room_fails_at_once(join, monkeypatch):
-    for module in (page_copy, state_file):
+    for module in (page_copy, incoming_copy):
         monkeypatch.setattr(module, "usable_bytes", lambda _: join.file_bytes // 2)
     with pytest.raises(StorageError, match="the copy needs at least"):
         join.run()

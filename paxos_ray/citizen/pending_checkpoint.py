@@ -1,0 +1,146 @@
+"""Writes one checkpoint of a citizen to its disk.
+
+The citizen must go on answering meanwhile. So the state is copied with its lock held, which is
+quick because large mappings are only frozen, and another thread writes that copy without the lock.
+
+A state whose tables are in memory is written whole, to the citizen's own file. If the tables are in
+the state file, the checkpoint has two parts. The *head* of the state, which is all but the tables,
+goes to the citizen's file first. Then the changed rows are committed to the state file, and from
+that moment the checkpoint counts. `storage.pairing` explains the label that joins the two parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from paxos_ray.citizen.changed_rows import ChangedRows
+from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.state_file import OwnStateFile
+from paxos_ray.core import Position
+from paxos_ray.machines import Replica
+from paxos_ray.machines.stored.tables import Checkpoint
+from paxos_ray.serving.history import copy_history
+from paxos_ray.serving.pauses import Pacer
+from paxos_ray.storage.applied import AppliedRecord
+from paxos_ray.storage.disk import CheckpointWriter, Disk, Outdated
+from paxos_ray.storage.disk_waits import on_disk
+from paxos_ray.storage.pairing import new_label
+from paxos_ray.wire.codec import VERSION, seal_into
+
+_STEP_BYTES = 1 << 15  # about the size of the rows that are written in one step
+_PAUSE_SHARE = 0.5  # the pauses between those steps, as a share of the time that they take
+
+
+class PendingCheckpoint:
+    """A copy of the `replica` that is not on the disk yet. The caller holds the citizen's lock.
+    `entries_wait` tells whether entries of the log are waiting for this checkpoint to end."""
+
+    def __init__(
+        self,
+        state: CitizenState,
+        replica: Replica,
+        disk: Disk,
+        record: AppliedRecord,
+        changed_rows: ChangedRows,
+        entries_wait: Callable[[], bool],
+    ) -> None:
+        assert state.state_file is not None
+        self._state = state
+        self._state_file: OwnStateFile = state.state_file
+        self._replica = replica
+        self._disk = disk
+        self._record = record
+        self._changed_rows = changed_rows
+        self._entries_wait = entries_wait
+        self._position = replica.applied
+        self._trim_point = state.legislator.minimum
+        self._last_recorded = record.last
+        self._history = copy_history(state.applied_log)
+        self._rows: Checkpoint | None = None  # the frozen changes, if tables go to the state file
+        self._snapshot: object  # with such rows, only the head of the state
+        if replica.is_in_file or changed_rows.should_move(replica, at_once=True):
+            changed_rows.begin(replica)
+            self._rows, self._snapshot = replica.checkpoint()
+        else:
+            self._snapshot = replica.snapshot()
+
+    def schedule(self) -> Callable[[], Position | None]:
+        """Returns the function that finishes the checkpoint, to be called without the lock. That
+        returns the checkpoint's position, or None if the disk has not adopted it. It raises
+        `NoRoom`, and `Outdated` if the citizen has dropped this replica meanwhile.
+
+        The caller still holds the lock. Rows must take their place in the queue of the state file
+        now, or a later digest could read the file before they are in it."""
+        if self._rows is None:
+            return self._write
+        return self._state_file.submit(self._write).result
+
+    def _write(self) -> Position | None:
+        writer = self._disk.begin()
+        # No method of this object, or the writer would keep the frozen rows in memory.
+        writer.is_outdated = partial(_is_outdated, self._state, self._replica, self._disk)
+        if self._rows is None:
+            self._write_snapshot(writer)
+        else:
+            self._write_with_rows(writer, self._rows)
+        if not self._disk.adopt(writer, self._position, self._trim_point):
+            return None
+        with self._state.lock:
+            on_disk(self._record.drop_before, self._last_recorded)
+        return self._position
+
+    def _write_snapshot(self, writer: CheckpointWriter) -> None:
+        """Write the state, the entries beyond it, and the history that streams and watches use."""
+        seal_into(writer, self._take_snapshot())
+        writer.end_state()
+        seal_into(writer, (), VERSION)  # only a snapshot from a donor has entries beyond the state
+        for part in self._history:
+            seal_into(writer, part, VERSION)
+
+    def _take_snapshot(self) -> object:
+        """Give up the snapshot, so that its memory is freed as soon as it is written."""
+        snapshot = self._snapshot
+        self._snapshot = None
+        return snapshot
+
+    def _write_with_rows(self, head: CheckpointWriter, rows: Checkpoint) -> None:
+        """Write the head, and then the rows. If that fails, the tables keep their changes for the
+        next checkpoint."""
+        tables = self._replica.stored
+        assert tables is not None
+        is_conversion = not self._replica.is_in_file  # the tables are moving to the file
+        label = new_label(self._position)
+        try:
+            self._write_snapshot(head)
+            self._disk.add_label(head, label)
+            self._state_file.write(tables, rows, label, partial(self._on_step, head, Pacer()))
+        except Exception:
+            self._disk.give_up(head)
+            with self._state.lock:
+                if not head.is_outdated():
+                    tables.give_up()
+                self._changed_rows.end()
+            if is_conversion:
+                self._state_file.delete_unused()
+            raise
+        with self._state.lock:
+            tables.finish(rows)
+            self._changed_rows.end()
+            if not head.is_outdated():
+                self._state_file.maintain(tables)
+
+    def _on_step(self, head: CheckpointWriter, pause: Pacer) -> bool:
+        """Count the rows that were just written, and leave the citizen's other threads some time.
+        Returns whether entries are waiting; then there is no pause. Raises `Outdated`."""
+        self._disk.checkpoint_bytes += _STEP_BYTES
+        self._changed_rows.steps += 1
+        if head.is_outdated():
+            raise Outdated
+        pause.share = 0.0 if self._entries_wait() else _PAUSE_SHARE
+        pause()
+        return self._entries_wait()
+
+
+def _is_outdated(state: CitizenState, replica: Replica, disk: Disk) -> bool:
+    return state.applied_log.replica is not replica or disk.is_stopped

@@ -1,0 +1,164 @@
+"""Restores a citizen from its files, when its process starts again.
+
+The replica is loaded from the last checkpoint, and the log since then is applied once more. The
+Legislator gets back its promise, its accepted entries and the end of its log, so that it goes on as
+the same voter. The files are converted to the present format only after the replay has succeeded,
+so that the earlier release can still use them if this one cannot.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from typing import NamedTuple
+
+from paxos_ray.citizen.changed_rows import ChangedRows
+from paxos_ray.citizen.replay import Replayed, explain_unusable_state, read_with_applied, replay_log
+from paxos_ray.citizen.snapshots.chunks import PieceReader
+from paxos_ray.citizen.state import CitizenState
+from paxos_ray.core import Entry
+from paxos_ray.core.log import NOTHING
+from paxos_ray.core.messages import Kept
+from paxos_ray.machines import ClassNeeded, InvalidSnapshot
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.serving.history import restore_history
+from paxos_ray.storage.applied import AppliedRecord
+from paxos_ray.storage.copy_totals import check_totals
+from paxos_ray.storage.disk import Disk
+from paxos_ray.storage.file import StoredLog, decode_options
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.settings import Settings
+
+_BATCH_WEIGHT = 2 << 20  # more than the weight of the entries in one pulse
+
+
+class Resumed(NamedTuple):
+    """The findings of a restart. `Persistence` explains the fields."""
+
+    altered: str
+    was_synced: bool
+
+
+class _LoadedCheckpoint(NamedTuple):
+    """The size of the state in a checkpoint, and the entries that it has beyond that state."""
+
+    state_bytes: int = 0
+    following: Sequence[Entry] = ()
+
+
+class Restart:
+    """One restart of the citizen with this `state`. The caller holds its lock."""
+
+    def __init__(
+        self, state: CitizenState, disk: Disk, record: AppliedRecord, changed_rows: ChangedRows
+    ) -> None:
+        self._state = state
+        self._disk = disk
+        self._file = disk.file
+        self._record = record
+        self._changed_rows = changed_rows
+
+    def run(self) -> Resumed:
+        """Restore the replica and the Legislator. Raises `StorageError`."""
+        state, disk, file = self._state, self._disk, self._file
+        file.check_structure()
+        file.head()  # raises an error if the log has lost its end
+        owner = file.owner()
+        has_state = file.has_state()
+        earlier = _settings_in(owner.about)
+        tail = self._place_of_tail(earlier) if has_state else 0
+        stored = read_with_applied(file, self._record, tail)
+        if stored.government is None or not stored.government.lists(owner.id, owner.cookie):
+            file.delete()
+            raise StorageError(file.path, "this citizen was removed from the island")
+        state_bytes, replayed = 0, Replayed()
+        if has_state:
+            state_bytes, replayed = self._rebuild_replica(stored, tail, earlier)
+        self._take_over_files(earlier)
+        owner = file.start_again()
+        disk.store_options(state.settings, state.target)
+        assert stored.start is not None
+        kept = Kept(
+            republic=owner.republic,
+            cookie=owner.cookie,
+            start=stored.start,
+            entries=stored.entries,
+            promised=stored.promised,
+            register=stored.register,
+            stateful=has_state,
+            starts=owner.starts,
+        )
+        state.legislator.resume(state.clock.now(), kept)
+        disk.resume(state.legislator, stored.reflected, state_bytes, replayed.weight)
+        return Resumed(replayed.altered, was_synced=earlier is not None and earlier.storage_sync)
+
+    def _place_of_tail(self, earlier: Settings | None) -> int:
+        """The place in the file from which on the log is kept in memory; 0 for all of it.
+
+        The log can be as large as the state. The Legislator only needs the part that the island may
+        not have trimmed yet, and the limits of the leader bound that part."""
+        if earlier is None:
+            return 0
+        limits = earlier.limits
+        return self._file.place_of_tail(limits.log_bytes + limits.queue_bytes + _BATCH_WEIGHT)
+
+    def _rebuild_replica(
+        self, stored: StoredLog, tail: int, earlier: Settings | None
+    ) -> tuple[int, Replayed]:
+        """Load the checkpoint, and replay the log after it. `stored` has the log from the place
+        `tail` on. Returns the size of the checkpoint's state, and the findings of the replay."""
+        state, file = self._state, self._file
+        checkpoint = _LoadedCheckpoint()
+
+        def entries() -> Iterator[Entry]:
+            before_tail = file.entries_before(tail, stored.reflected or NOTHING)
+            return chain(checkpoint.following, before_tail, stored.entries)
+
+        try:
+            if stored.reflected is not None:
+                checkpoint = self._load_checkpoint()
+            # The log may have code that only one version of Python can load. If the last start had
+            # this version, it has checked the log already, or written it.
+            if earlier is None or earlier.python != PYTHON:
+                accepted = () if stored.register is None else stored.register.entries
+                state.applied_log.replica.check(chain(entries(), accepted))
+        except (ClassNeeded, InvalidSnapshot) as error:
+            raise StorageError(file.path, explain_unusable_state(error)) from None
+        # The user has accepted a loss for one start, not for those that Ray makes after a crash.
+        lenient = state.identity.accepts_loss and not state.surroundings.was_restarted
+        began_s = time.thread_time()
+        replayed = replay_log(file.path, state.applied_log, entries(), self._record, lenient)
+        self._changed_rows.replay_s = time.thread_time() - began_s
+        return checkpoint.state_bytes, replayed
+
+    def _load_checkpoint(self) -> _LoadedCheckpoint:
+        """Restore the replica, and the history that streams and watches use."""
+        applied_log = self._state.applied_log
+        reader = PieceReader(self._file.pieces())
+        reader.restore(applied_log.replica)
+        applied_log.restart()
+        checkpoint = _LoadedCheckpoint(reader.read_bytes, reader.following())
+        restore_history(applied_log, reader.rest())
+        return checkpoint
+
+    def _take_over_files(self, earlier: Settings | None) -> None:
+        """Convert files of an earlier format, and begin the upkeep of the state file."""
+        self._disk.add_page_sums()
+        replica, state_file = self._state.applied_log.replica, self._state.state_file
+        if replica.is_in_file:
+            assert state_file is not None
+            state_file.file.add_page_sums(check_totals)
+            # Between two launches, an operator may have put back an earlier copy of the files.
+            if earlier is None or earlier.launch != self._state.settings.launch:
+                state_file.file.change_id()
+            state_file.maintain(replica.stored)
+
+
+def _settings_in(about: bytes) -> Settings | None:
+    """The settings of the citizen's last start; None if they are damaged."""
+    options = decode_options(about)
+    if options is None:
+        return None
+    settings, _target = options
+    return settings
