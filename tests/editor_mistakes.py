@@ -71,6 +71,11 @@ async def steps() -> None:
 def runs(orders: Actors[Order], run: Run[str]) -> None:
     orders[1.5]  # pyright: ignore[reportArgumentType]
     typed_method(orders[1], Order.place).start("250")  # pyright: ignore[reportArgumentType]
+    assert_type(typed_method(orders[1], Order.place).options(run_id="a").start(250), Run[str])
+    typed_method(orders[1], Order.place).options(id="a")  # pyright: ignore[reportCallIssue]
+    orders[1].place.options(timeout_s=5, tenant="acme").start(250)
+    orders[1].place.options(priority="high")  # pyright: ignore[reportArgumentType]
+    orders[1].place.options(runid="a")  # pyright: ignore[reportCallIssue]
     run.result(timeout=5)  # pyright: ignore[reportCallIssue]
     _ = run.status().status  # pyright: ignore[reportAttributeAccessIssue]
 
@@ -78,5 +83,6 @@ def runs(orders: Actors[Order], run: Run[str]) -> None:
 def values(island: Island) -> None:
     DurableList[str]().append(1)  # pyright: ignore[reportArgumentType]
     DurableDict[str, int]()["rope"] = "one"  # pyright: ignore[reportArgumentType]
+    island.counter("sold").increment.options(run_id="a")  # pyright: ignore[reportCallIssue]
     island.counter("sold").increment("2")  # pyright: ignore[reportArgumentType]
     island.map("stock", of=int).put("rope", "3")  # pyright: ignore

@@ -1,4 +1,20 @@
-"""The handles of single durable actors, and their methods."""
+"""The handle of one durable actor, and its methods: `accounts["ann"].deposit(100)`.
+
+An `ActorHandle` is only a name. Each attribute of it is a new `ActorMethod`, which can be used in
+three ways:
+
+- A *call* goes to the actor's host, through this process's `ActorCaller` for the group. It first
+  needs capacity, so that a fast caller cannot fill its own memory with unanswered calls.
+- A *message* goes into the log, where the group's store keeps it until a host has handled it. If a
+  method sends it, it leaves with that method's commit.
+- A *start* creates a run of a workflow. `RunStarter` does that.
+
+The base class `Method` drives calls and messages, and most private methods here are its hooks. The
+options are declared in `calling.method_options`.
+
+Handles and methods get into stored states and into the pickles of deployed classes. So both classes
+stay in this module, and their pickles keep their form.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +24,16 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Final, Self, TypeVar, Unpack, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
-from paxos_ray.client.reads.read_batches import Consistency, check_consistency
+from paxos_ray.client.reads.read_batches import check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import origin_of_task, repeater_for
 from paxos_ray.client.tracing import API, trace
 from paxos_ray.durable.calling.caller import ActorCaller
-from paxos_ray.durable.calling.context_base import CallingContext, current_parent
+from paxos_ray.durable.calling.context_base import CallingContext, calling_step, current_parent
 from paxos_ray.durable.calling.descriptions import about, ask_recipient, note_kinds, read_about
 from paxos_ray.durable.calling.large_values import (
     ending_on_error,
@@ -26,6 +42,7 @@ from paxos_ray.durable.calling.large_values import (
     refusal,
 )
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
+from paxos_ray.durable.calling.method_options import NO_OPTIONS, ActorOptions, GivenOptions
 from paxos_ray.durable.calling.parked_calls import Gate
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.shares import Owner
@@ -33,9 +50,10 @@ from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
-from paxos_ray.durable.workflows.run import Run, checked_id
+from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.starting import RunStarter
-from paxos_ray.handles.idempotency import IdempotencyKey, current_step
+from paxos_ray.handles.call_options import with_keywords
+from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.method_object import MethodObject, MethodWithForms
 from paxos_ray.handles.methods import Callee
 from paxos_ray.handles.objects import ClassHandle, ObjectMethod
@@ -43,10 +61,6 @@ from paxos_ray.handles.recipients import Recipient
 from paxos_ray.handles.sending import Message
 from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of
 from paxos_ray.machines.actors.schema import step_rows
-from paxos_ray.machines.actors.schema.attribute_rows import (
-    NOT_GIVEN,
-    checked_attributes,
-)
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.starts import for_parent
 from paxos_ray.machines.classes.running_method import (
@@ -63,13 +77,13 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.pickling.by_value import Catalogue
-from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
 
 T = TypeVar("T")
 
-_SHORT_PICKLE_BYTES = 4_096
-_START_ADVICE = "write options(…).start(…).result(), or start.remote(…) if it should not wait"
+_SHORT_PICKLE_BYTES: Final = 4_096
+
+_Slots = dict[str, Any]
 
 
 class StartMethod(MethodObject):
@@ -116,23 +130,24 @@ class ActorMethod(ObjectMethod):
     result, `remote(…)` returns a response, and `send(…)` sends a message. Queries are always
     linearizable. For a workflow, each of these starts a run, and so does `start(…)`."""
 
-    __slots__ = (
-        *("_actor", "_attributes", "_compare_by", "_create", "_in_parents_place", "_is_unordered"),
-        *("_owner", "_run_id"),
-    )
-
-    # These are set only if they were given, since earlier releases cannot unpickle them.
-    _attributes: tuple[Any, ...]  # plain `GivenAttributes`
-    _compare_by: str
-    _create: bool
-    _in_parents_place: bool
-    _is_unordered: bool
-    _owner: Owner
+    __slots__ = ("_actor", "_options")
 
     def __init__(self, client: Client, name: str, actor: str, method: str) -> None:
-        super().__init__(client, name, method, {})
-        self._actor = actor
-        self._run_id: str | None = None
+        super().__init__(client, name, method, {})  # `name`, the group's, becomes `_object`
+        self._actor = actor  # the encoded key
+        self._options = NO_OPTIONS
+
+    def __getstate__(self) -> tuple[None, _Slots]:
+        _, slots = cast("tuple[None, _Slots]", super().__getstate__())
+        del slots["_actor"], slots["_options"]
+        return None, {"_actor": self._actor, **self._options.as_slots(), **slots}
+
+    def __setstate__(self, state: tuple[None, _Slots]) -> None:
+        _, pickled = state
+        slots = dict(pickled)
+        self._options = GivenOptions.take_from(slots)
+        for name, value in slots.items():
+            setattr(self, name, value)
 
     def __repr__(self) -> str:
         return f"{self._method} of {self._object}[{decode_key(self._actor)!r}]"
@@ -143,23 +158,8 @@ class ActorMethod(ObjectMethod):
     def _callee(self) -> Callee:
         return super()._callee()._replace(actor=self._actor)
 
-    def options(
-        self,
-        *,
-        overload: Literal["wait", "raise"] | None = None,
-        timeout_s: Duration | None = None,
-        consistency: Consistency | None = None,
-        idempotency_key: str | None = None,
-        idempotency_ttl_ms: Duration | None = None,
-        delay_ms: Duration | None = None,
-        run_id: str | None = None,
-        in_parents_place: bool | None = None,
-        tenant: str | None = None,
-        priority: int | None = None,
-        tags: Mapping[str, str] | None = None,
-        compare_by: str | None = None,
-        create: bool | None = None,
-    ) -> Self:
+    @with_keywords(ActorOptions)
+    def options(self, **options: Unpack[ActorOptions]) -> Self:
         """See `Method.options`. The only `consistency` is `"linearizable"`, and `start` explains
         the options from `run_id` to `tags`.
 
@@ -168,36 +168,19 @@ class ActorMethod(ObjectMethod):
           have a generated id or the current time.
         - `create`: for queries only. With False, the query raises `UnknownActor` instead of
           creating its actor. It raises `UpgradeNeeded` below feature level 18."""
+        consistency = options.pop("consistency", None)
         if consistency is not None and check_consistency(consistency) != "linearizable":
             raise InvalidArgument(
                 f"durable actors have no consistency {consistency!r}: {self!r} is answered by its "
                 "host, and is always linearizable"
             )
-        changed = super().options(
-            overload=overload,
-            timeout_s=timeout_s,
-            idempotency_key=idempotency_key,
-            idempotency_ttl_ms=idempotency_ttl_ms,
-            delay_ms=delay_ms,
-        )
-        if run_id is not None:
-            changed._run_id = checked_id(run_id)  # noqa: SLF001 - of the same class
-        if compare_by is not None:
-            changed._compare_by = text("compare_by", compare_by)  # noqa: SLF001 - of the same class
-        if create is not None:
-            if not self._is_query:
-                raise InvalidArgument(f"create is for queries, and {self!r} is none")
-            changed._create = flag("create", create)  # noqa: SLF001 - of the same class
-        if in_parents_place is not None:
-            if flag("in_parents_place", in_parents_place):
-                changed._in_parents_place = True  # noqa: SLF001 - of the same class
-            elif hasattr(changed, "_in_parents_place"):
-                del changed._in_parents_place  # noqa: SLF001 - of the same class
-        if tenant is not None or priority is not None or tags is not None:
-            given = checked_attributes(tenant, priority, tags)
-            earlier = getattr(self, "_attributes", NOT_GIVEN)
-            changed._attributes = given.over(earlier)  # noqa: SLF001 - of the same class
+        changed = self._with_call_options(options)
+        if options.get("create") is not None and not self._is_query:
+            raise InvalidArgument(f"create is for queries, and {self!r} is none")
+        changed._options = self._options.updated(options)  # noqa: SLF001 - of the same class
         return changed
+
+    # -- starts ---------------------------------------------------------------------------------
 
     @_with_remote
     def start(self, /, *args: Any, **kwargs: Any) -> Run[Any]:
@@ -234,14 +217,15 @@ class ActorMethod(ObjectMethod):
         starts keep no order with the unanswered ones of this process. What it submits counts
         towards the share of this tenant, or else of its actor: see `Shares`."""
         changed = copy(self)
-        changed._owner = Owner(tenant, "" if tenant else self._actor)  # noqa: SLF001
-        changed._is_unordered = True  # noqa: SLF001 - of the same class
+        owner = Owner(tenant, "" if tenant else self._actor)
+        changed._options = self._options._replace(owner=owner)  # noqa: SLF001 - of the same class
         return changed
 
     def _starter(self) -> RunStarter:
         if self._delay_ms:
             raise InvalidArgument("start takes no delay_ms: let the workflow sleep")
-        if self._key is not None and (self._run_id is None or current_context.get() is not None):
+        options = self._options
+        if self._key is not None and (options.run_id is None or current_context.get() is not None):
             raise InvalidArgument(
                 "start takes an idempotency_key only beside a run_id, and outside of methods and "
                 "steps: pass the key as run_id"
@@ -252,20 +236,25 @@ class ActorMethod(ObjectMethod):
             group=self._object,
             key=self._actor,
             method=self._method,
-            run_id=self._run_id,
-            in_parents_place=hasattr(self, "_in_parents_place"),
-            attributes=getattr(self, "_attributes", None),
+            run_id=options.run_id,
+            in_parents_place=options.in_parents_place,
+            attributes=options.attributes,
             patience_s=self.patience_s,
             idempotency_key=self._key,
-            compare_by=getattr(self, "_compare_by", None),
-            is_unordered=hasattr(self, "_is_unordered"),
+            compare_by=options.compare_by,
+            is_unordered=options.is_unordered,
         )
+
+    # -- what kind of method it is --------------------------------------------------------------
 
     @property
     def _is_query(self) -> bool:
-        methods = self._description_field("methods")
-        is_built_in = self._method[0] == "<"  # such as `protocol.DELETE`
-        return methods.get(self._method, is_built_in) is True
+        """Whether the method is a query. The first use in a process may have to ask the island."""
+        is_query_by_name = self._description_field("methods")
+        # The host's own methods, such as `protocol.DELETE`, have names in angle brackets. They
+        # count as queries here: they get no idempotency key in a step, and pass a `Gate`.
+        is_built_in = self._method.startswith("<")
+        return is_query_by_name.get(self._method, is_built_in) is True
 
     def _refuse_own_actor(self) -> None:
         origin = origin_of_task()
@@ -283,39 +272,43 @@ class ActorMethod(ObjectMethod):
 
     @property
     def _reads(self) -> bool:
-        return False  # the host knows
+        """Whether the citizens answer the call. They never do: even a query goes to the host."""
+        return False
 
     def _refuse_for_changes(self, option: str) -> InvalidArgument:
         return InvalidArgument(f"durable actors have no {option}: their host answers {self!r}")
 
     def _description_field(self, field: str) -> dict[str, Any]:
-        if in_replicated_method():
+        """A field of the description of the group's class, which this process caches."""
+        if in_replicated_method():  # it runs on every citizen, and so must not ask the island
             return {}
         fields: Mapping[str, Any] = about(self._client, self._object)
         value: dict[str, Any] = fields[field]
         return value
 
+    # -- the operation of a call or a message ---------------------------------------------------
+
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        if self._run_id is not None:
-            raise InvalidArgument(f"run_id is for start: {_START_ADVICE}")
-        if hasattr(self, "_in_parents_place"):
-            raise InvalidArgument("in_parents_place is for start: call start(…) on this method")
-        if hasattr(self, "_attributes"):
-            raise InvalidArgument(f"tenant, priority and tags are for start: {_START_ADVICE}")
         level = FIRST
-        if not getattr(self, "_create", True):
-            kwargs = {**kwargs, MUST_EXIST: True}
-            level = Feature.EXISTING_ACTORS
-        is_replicated = in_replicated_method()
-        client = None if is_replicated else self._client
+        if self._options is not NO_OPTIONS:
+            self._options.check_not_for_start()
+            if self._options.create is False:
+                kwargs = {**kwargs, MUST_EXIST: True}
+                level = Feature.EXISTING_ACTORS
+        if in_replicated_method():  # it can use neither the island nor Ray
+            payload = pack_arguments(
+                None, self._method, args, kwargs, self._known_classes, may_be_large=False
+            )
+            return (self._object, self._method, (payload,)), level
         payload = pack_arguments(
-            client, self._method, args, kwargs, self._known_classes, may_be_large=not is_replicated
+            self._client, self._method, args, kwargs, self._known_classes, may_be_large=True
         )
-        if not is_replicated and len(payload) > MESSAGE_BYTES:
+        if len(payload) > MESSAGE_BYTES:  # only a run can keep large values
             if self._method not in (about(self._client, self._object).get("workflows") or ()):
                 raise too_large(f"the arguments of {self._method} have", len(payload))
-        # In a long pickle, the longer texts that `warn_of_nested` looks for are found faster.
-        if not is_replicated and (len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0):
+        # A pickle with an ObjectRef names one of Ray's modules, so most short ones need no further
+        # check. In a long one, the search for these three letters is slower than that check itself.
+        if len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0:
             self.references.warn_of_nested(self._method, payload, args, kwargs)
         return (self._object, self._method, (payload,)), level
 
@@ -332,9 +325,11 @@ class ActorMethod(ObjectMethod):
         kwargs: dict[str, Any],
     ) -> Operation:
         own = key.within(f"{len(self._actor)}:{self._actor}")  # each actor has its own keys
-        if hasattr(self, "_compare_by"):
-            return own.attach(operation, ([], {}), (self._compare_by,), {})
+        if (compare_by := self._options.compare_by) is not None:
+            return own.attach(operation, ([], {}), (compare_by,), {})
         return super()._with_key(own, operation, args, kwargs)
+
+    # -- calls ----------------------------------------------------------------------------------
 
     def _send(self, operation: Operation, patience_s: float | None) -> Response[Any]:
         payload = _payload_of(operation)
@@ -342,6 +337,7 @@ class ActorMethod(ObjectMethod):
             gate.wait(0, patience_s)
         if len(payload) <= MESSAGE_BYTES:
             return self._add(operation, payload, self._admit(payload, patience_s))
+        # Large arguments go to the citizens, which keep them until the call is answered.
         loan = lend_arguments(self._client, self._method, payload)
         payload = placeholder(loan.content, is_call=True)
         with ending_on_error(loan):
@@ -352,14 +348,15 @@ class ActorMethod(ObjectMethod):
     async def _send_async(self, operation: Operation) -> Response[Any]:
         refuse_nested_call(self._client.island)
         payload = _payload_of(operation)
-        if len(payload) > MESSAGE_BYTES:
+        if len(payload) > MESSAGE_BYTES:  # storing them blocks
             return await asyncio.to_thread(self._send, operation, self.patience_s)
         weight = CALL_BYTES + len(payload)
-        if hasattr(self, "_owner"):
+        if (owner := self._options.owner) is not None:
             shares = ActorCaller.of(self._client, self._object).shares
-            send = partial(self._add_with_capacity, operation, 0)  # its share has its weight
+            # The weight counts towards the owner's share, and so not in the client's flow control.
+            send = partial(self._add_with_capacity, operation, weight=0)
             key = None if self._is_query else self._actor
-            return await shares.send(self._owner, key, weight, self.patience_s, send)
+            return await shares.send(owner, key, weight, self.patience_s, send)
         if (gate := self._gate()) is not None:
             await gate.wait_async(0, self.patience_s)
         return await self._add_with_capacity(operation, weight)
@@ -372,7 +369,9 @@ class ActorMethod(ObjectMethod):
         return self._add(operation, _payload_of(operation), Response(weight))
 
     def _gate(self) -> Gate | None:
-        """Where this call has to wait, if too many wait behind runs, and it would join them."""
+        """The gate at which this call must wait before it is sent; usually None. An actor has one
+        while too many calls of this process wait behind its run: see `ParkedCalls`. Queries and the
+        calls that stop work do not queue behind a run, so they pass."""
         caller: Any = self._client.callers.get(self._object)
         if caller is None or not caller.parked.gates or self._method in STOPPING:
             return None
@@ -380,6 +379,7 @@ class ActorMethod(ObjectMethod):
         return None if gate is None or self._is_query else gate
 
     def _admit(self, payload: bytes, patience_s: float | None) -> Response[Any]:
+        """Wait for capacity. The response that is returned frees it when it is done."""
         refuse_nested_call(self._client.island)
         weight = CALL_BYTES + len(payload)
         flow_control = self._client.flow_control
@@ -392,6 +392,7 @@ class ActorMethod(ObjectMethod):
         return Response(weight)
 
     def _add(self, operation: Operation, payload: bytes, response: Response[Any]) -> Response[Any]:
+        """Hand a call that has its capacity to the group's caller, which sends it to the host."""
         call = Call(self._actor, self._method, payload, response, _key_of(operation))
         caller = ActorCaller.of(self._client, self._object)
         context = current_context.get()
@@ -399,9 +400,10 @@ class ActorMethod(ObjectMethod):
             self._note_nested(context, caller, call)
         elif caller.concurrent:
             call.is_concurrent = self._method in caller.concurrent and not call.keyed
-        if hasattr(self, "_is_unordered"):
+        if self._options.owner is not None:  # see `_unordered`
             call.is_concurrent = True
-        if (step := current_step.get()) is not None and (call.keyed or self._is_query):
+        # An outage must not fail a step, so its calls are sent again if that cannot double them.
+        if (step := calling_step()) is not None and (call.keyed or self._is_query):
             response.may_repeat = step._may_repeat
             response.step = step
         if (span := trace(self._client.island, operation, response)) is not None:
@@ -410,21 +412,27 @@ class ActorMethod(ObjectMethod):
         return response
 
     def _note_nested(self, context: CallingContext, caller: ActorCaller, call: Call) -> None:
-        """The hosts must know for which actor a turn or a step waits, to find circles of calls."""
-        client = self._client
+        """Tell the calling method or step that it waits for this call. The hosts need that to find
+        actors that wait for each other, and an undo to wait for what its step has begun."""
+        island = self._client.island
         if caller.concurrent is None:
             with suppress(PaxosError):  # the call gets that error, too
-                note_kinds(caller, read_about(client, self._object))
+                note_kinds(caller, read_about(self._client, self._object))
         call.is_concurrent = self._method in (caller.concurrent or ()) and not call.keyed
-        waits = not call.is_concurrent and self._method not in STOPPING
-        target = ActorName(self._object, self._actor) if waits else None
-        if current_step.get() and context._is_of(client.island, target) and self._is_query:
-            target = None  # a query does not wait for a run
-        if current_step.get() and caller.about and caller.about["methods"].get(self._method):
-            current_step.get()._note_query(call.response)  # noqa: SLF001 - not for users
-        elif (step := current_step.get()) is not None and target is not None:
-            step._note_callee(client.island, step_rows.Callee(*target), call.response)  # noqa: SLF001
-        call.origin = context._note_call(client.island, target, call.response)
+        # The actor behind whose other work the call has to queue, if it does.
+        target = None
+        if not call.is_concurrent and self._method not in STOPPING:
+            target = ActorName(self._object, self._actor)
+        if (step := calling_step()) is not None:
+            if context._is_of(island, target) and self._is_query:
+                target = None  # a query does not wait for the step's own run
+            if caller.about and caller.about["methods"].get(self._method):  # it is a query
+                step._note_query(call.response)  # noqa: SLF001 - not for users
+            elif target is not None:
+                step._note_callee(island, step_rows.Callee(*target), call.response)  # noqa: SLF001
+        call.origin = context._note_call(island, target, call.response)
+
+    # -- messages -------------------------------------------------------------------------------
 
     @property
     def _recipient_key(self) -> str:
@@ -453,11 +461,13 @@ class ActorMethod(ObjectMethod):
         operation: Operation,
         size: int,
     ) -> Operation:
+        """The change that has this `method` of the group's store keep a message for the actor."""
         payload = _payload_of(operation)
         if len(payload) > MESSAGE_BYTES and not in_replicated_method():
             subject = f"the arguments of {self._method}"
             raise refusal(subject, payload, "Use start instead of send, in a program or a step")
-        if API in sys.modules and not in_replicated_method():  # citizens must agree on the bytes
+        # A replicated method adds no trace, since all citizens must make the same bytes.
+        if API in sys.modules and not in_replicated_method():
             payload = with_current_header(payload)
         keyed = _key_of(operation)
         stored = change_of(
@@ -466,8 +476,17 @@ class ActorMethod(ObjectMethod):
         stored = for_parent(current_parent(self._client.island), stored)
         if keyed is None:
             return stored
-        # A message has no result for a call to return, so it must not count as the same call.
-        return with_key(stored, keyed.key, keyed.ttl_ms, keyed.digest[::-1])
+        return with_key(stored, keyed.key, keyed.ttl_ms, _digest_as_message(keyed.digest))
+
+
+def _digest_as_message(call_digest: bytes) -> bytes:
+    """The digest by which repetitions of a message with an idempotency key are compared.
+
+    It must differ from that of a call with the same arguments. Otherwise such a call would count as
+    a repetition of the message, and return the message's receipt as if it were the method's result.
+    With another digest, it raises `IdempotencyConflict`. Any difference would do, but islands have
+    stored the reversed bytes with their keys, so this one has to stay."""
+    return call_digest[::-1]
 
 
 def _payload_of(operation: Operation) -> bytes:
@@ -478,6 +497,7 @@ def _payload_of(operation: Operation) -> bytes:
 
 
 def _key_of(operation: Operation) -> Keyed | None:
+    """The idempotency key that `with_key` has put into an operation, if any."""
     _, method, arguments = operation
     return Keyed._make(arguments[: len(Keyed._fields)]) if method == KEYED else None
 
@@ -543,6 +563,9 @@ class ActorHandle(ClassHandle[T]):
             return ""
 
     def _method(self, name: str) -> ActorMethod:
+        """Raises `UnknownMethod` only if this process has read the group's class before, so that
+        getting a method usually asks nobody. Code that is replayed never checks, because each
+        replay must come to the same result."""
         client = self._client
         is_replayed = in_replicated_method() or in_workflow()
         caller: Any = None if is_replayed else client.callers.get(self._name)

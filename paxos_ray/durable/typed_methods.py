@@ -5,14 +5,14 @@ name, and `start` and `send` are common names."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Concatenate, Literal, ParamSpec, Protocol, Self, TypeVar, overload
+from collections.abc import Callable, Coroutine
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
-from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.response import Response
+from paxos_ray.durable.calling.method_options import ActorOptions
 from paxos_ray.durable.workflows.run import Run
+from paxos_ray.handles.call_options import with_keywords
 from paxos_ray.handles.objects import ClassHandle
-from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import InvalidArgument
 
 T = TypeVar("T")
@@ -66,23 +66,8 @@ class TypedMethod(Protocol[P, R]):
     def send(self) -> TypedSend[P]:
         """Sends the call as a message."""
 
-    def options(
-        self,
-        *,
-        overload: Literal["wait", "raise"] | None = None,
-        timeout_s: Duration | None = None,
-        consistency: Consistency | None = None,
-        idempotency_key: str | None = None,
-        idempotency_ttl_ms: Duration | None = None,
-        delay_ms: Duration | None = None,
-        run_id: str | None = None,
-        in_parents_place: bool | None = None,
-        tenant: str | None = None,
-        priority: int | None = None,
-        tags: Mapping[str, str] | None = None,
-        compare_by: str | None = None,
-        create: bool | None = None,
-    ) -> Self:
+    @with_keywords(ActorOptions)
+    def options(self, **options: Unpack[ActorOptions]) -> Self:
         """Return this method with further options: see `ActorMethod.options`."""
 
 

@@ -1,4 +1,10 @@
-"""Methods of replicated objects, called as in Ray: `counter.increment.remote(1)`."""
+"""Methods of replicated objects, called as in Ray: `counter.increment.remote(1)`.
+
+`Method` has what all calls share, whether they wait, return a response or are sent as a message. It
+resolves ObjectRefs, turns the arguments into an operation, adds an idempotency key, and sends that.
+Subclasses fill in these stages: `_operation`, `_with_key`, and then `_send` for a call, `_post` for
+a program's message, or `_message` for one that leaves with a method's commit.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +13,7 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -18,6 +24,7 @@ from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.repeats import is_repeating, repeats, warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import task_origin
+from paxos_ray.handles.call_options import CallOptions, with_keywords
 from paxos_ray.handles.idempotency import (
     IdempotencyKey,
     can_be_doubled,
@@ -97,16 +104,8 @@ class Method(Identified, Generic[T]):
         """Whether the method is a query."""
         return False
 
-    def options(
-        self,
-        *,
-        overload: Literal["wait", "raise"] | None = None,
-        timeout_s: Duration | None = None,
-        consistency: Consistency | None = None,
-        idempotency_key: str | None = None,
-        idempotency_ttl_ms: Duration | None = None,
-        delay_ms: Duration | None = None,
-    ) -> Self:
+    @with_keywords(CallOptions)
+    def options(self, **options: Unpack[CallOptions]) -> Self:
         """Return a copy of this method with further options. Its earlier options stay, unless they
         are given again. Raises `InvalidArgument`.
 
@@ -125,18 +124,25 @@ class Method(Identified, Generic[T]):
           default an hour, at most a week.
         - `delay_ms`: for `send` only. The message is delivered after this much log time.
         """
+        return self._with_call_options(options)
+
+    def _with_call_options(self, options: CallOptions) -> Self:
         changed = copy(self)
-        if delay_ms is not None:
+        if (delay_ms := options.get("delay_ms")) is not None:
             changed._delay_ms = milliseconds("delay_ms", delay_ms)  # noqa: SLF001 - of the same class
+        overload = options.get("overload")
+        timeout_s = options.get("timeout_s")
         patience_s = self.options_of("wait" if overload is None else overload, timeout_s)
         ends_raising = overload == "wait" and self.patience_s == 0
         if patience_s is not None or ends_raising:
             changed.patience_s = None if patience_s == inf else patience_s
-        if consistency is not None:
+        if (consistency := options.get("consistency")) is not None:
             changed.consistency = check_consistency(consistency)
             if not self._reads:
                 raise self._refuse_for_changes("consistency")
-        return changed.keyed(IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms, self._key))
+        key = options.get("idempotency_key")
+        ttl_ms = options.get("idempotency_ttl_ms")
+        return changed.keyed(IdempotencyKey.checked(key, ttl_ms, self._key))
 
     def _refuse_for_changes(self, option: str) -> InvalidArgument:
         """The error for an option that only queries have."""

@@ -9,9 +9,9 @@ from sys import maxsize
 from typing import NamedTuple
 
 from paxos_ray.client.times import read_time
+from paxos_ray.durable.calling.method_options import checked_id
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.workflows.reports import RunStatus, read_statuses, statuses_in
-from paxos_ray.durable.workflows.run import checked_id
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checked_tenant
 from paxos_ray.machines.actors.schema.keys import encode_key
