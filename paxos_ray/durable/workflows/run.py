@@ -1,30 +1,34 @@
-"""`Run`, the handle of a run of a workflow, and `RunFollower`, which reads its output."""
+"""`Run`, the handle of a run of a workflow, and `RunFollower`, which reads its output.
+
+A handle is only the run's name, and most of this file is the reference of its methods. Their work
+is done elsewhere: `run_waits` waits for the end and for output, and `RunRequests` has all other
+requests to the store. Each request is written once, as a coroutine that takes a `Waiter`. A method
+that blocks gives it a `Blocking` one, and runs it to its end with `finish`. Its async version gives
+it one that awaits.
+
+Stored states and journals have pickles of these classes, so they stay in this module.
+"""
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import pickle
 from collections import deque
-from collections.abc import Coroutine, Generator, Iterator
-from concurrent.futures import Future, wait
-from contextlib import contextmanager, suppress
+from collections.abc import Generator, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
 from contextvars import ContextVar
 from sys import maxsize
 from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
-from paxos_ray.client.live_iterator import ANSWER_S, limit_of
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
-from paxos_ray.client.response import Response
-from paxos_ray.client.steps import is_in_step
-from paxos_ray.durable.calling.context_base import CallingContext, current_parent
-from paxos_ray.durable.calling.large_values import RunName, content_of, expand
-from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
+from paxos_ray.durable.calling.context_base import current_parent
+from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.durable.calling.method_options import checked_id
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
-from paxos_ray.durable.data.protocol import ActorName, decode_reply
 from paxos_ray.durable.workflows.journal import KEEP, OutputRow
 from paxos_ray.durable.workflows.relatives import Family, Relative
 from paxos_ray.durable.workflows.reports import (
@@ -34,23 +38,15 @@ from paxos_ray.durable.workflows.reports import (
     RunStep,
 )
 from paxos_ray.durable.workflows.run_requests import RunRequests
-from paxos_ray.handles.idempotency import current_step
+from paxos_ray.durable.workflows.run_waits import EndWait, next_output
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
-from paxos_ray.machines.actors.schema.run_rows import ENDED, OutputPage, RunRecord
-from paxos_ray.machines.actors.schema.step_rows import Callee
-from paxos_ray.machines.classes.results import value_of
-from paxos_ray.machines.classes.running_method import refuse_nested_call
-from paxos_ray.machines.context import current_context
+from paxos_ray.machines.actors.schema.run_rows import OutputPage
 from paxos_ray.machines.pickling.changed_classes import unpack_result
-from paxos_ray.machines.values.checks import Duration, integer, text
-from paxos_ray.wire.errors import InvalidArgument, TimedOut
+from paxos_ray.machines.values.checks import Duration, integer
 
 R = TypeVar("R")
-T = TypeVar("T")
-
-MAX_ID_LENGTH: Final = 256
 
 _GAP_WARNING: Final = "%r has dropped its oldest output, so this reader misses the offsets %d to %d"
 
@@ -101,7 +97,8 @@ class Run(Identified, Generic[R]):
         self.group = group
         self.key = key
         self.id = checked_id(id)
-        # A step may use the handle in a thread that lacks its context: rule "delivered errors".
+        # The run whose code makes or loads this handle, if any. The store must learn when that run
+        # gets this one's error, even in a thread that lacks its context: rule "delivered errors".
         self._owner = current_parent(client.island)
 
     def __repr__(self) -> str:
@@ -123,29 +120,13 @@ class Run(Identified, Generic[R]):
     def result(self, timeout_s: Duration | None = None) -> R:
         """Wait until the run has ended, also while the island is away, and return its result.
         Raises the method's exception, `RunCancelled`, and `TimedOut` after `timeout_s` seconds."""
-        limit_s = limit_of(timeout_s)
-        reply = finish(self._reply(self._blocking, limit_s))
-        try:
-            waited = wait([reply], limit_s)
-            if not waited.done:
-                finish(self._check_ended(self._blocking, limit_s))
-            return self._value(result_of(reply), _answer_s(limit_s))
-        finally:
-            reply.cancel()
+        value: R = self._end_wait(timeout_s).result()
+        return value
 
     async def result_async(self, timeout_s: Duration | None = None) -> R:
         """Async version of `result`. Cancelling it does not cancel the run."""
-        limit_s = limit_of(timeout_s)
-        reply = await self._reply(self._awaiting, limit_s)
-        try:
-            if limit_s is not None and not await _is_done_within(reply, limit_s):
-                await self._check_ended(self._awaiting, limit_s)
-            packed = await result_of_async(reply)
-        finally:
-            reply.cancel()
-        if content_of(packed) is None:
-            return self._value(packed)
-        return await asyncio.to_thread(self._value, packed, _answer_s(limit_s))
+        value: R = await self._end_wait(timeout_s).result_async()
+        return value
 
     def __await__(self) -> Generator[Any, None, R]:
         return self.result_async().__await__()
@@ -153,24 +134,12 @@ class Run(Identified, Generic[R]):
     def wait(self, timeout_s: Duration | None = None) -> RunStatus:
         """Wait until the run has ended, but at most `timeout_s` seconds, and return its status.
         Unlike `result`, this raises nothing if the run has failed or is still open."""
-        limit_s = limit_of(timeout_s)
-        reply = finish(self._reply(self._blocking, limit_s))
-        try:
-            if wait([reply], limit_s).done:
-                result_of(reply)
-        finally:
-            reply.cancel()
+        self._end_wait(timeout_s).wait()
         return self.status()
 
     async def wait_async(self, timeout_s: Duration | None = None) -> RunStatus:
         """Async version of `wait`."""
-        limit_s = limit_of(timeout_s)
-        reply = await self._reply(self._awaiting, limit_s)
-        try:
-            if limit_s is None or await _is_done_within(reply, limit_s):
-                await result_of_async(reply)
-        finally:
-            reply.cancel()
+        await self._end_wait(timeout_s).wait_async()
         return await self.status_async()
 
     def status(self, *, timeout_s: Duration = TIMEOUT_S) -> RunStatus:
@@ -458,68 +427,30 @@ class Run(Identified, Generic[R]):
         name = RunName(self.group, self._actor, self.id)
         return RunRequests(awaiting(self._client), name, self, self._owner)
 
+    def _end_wait(self, timeout_s: Duration | None) -> EndWait:
+        name = RunName(self.group, self._actor, self.id)
+        return EndWait(self._client, name, self, self._owner, timeout_s)
+
     def _family(self, most: int = maxsize) -> Family:
         return finish(self._blocking.family(most))
 
     def _handle_of(self, relative: Relative) -> Run[Any]:
         return Run(self._client, relative.group, relative.status.key, relative.status.id)
 
-    async def _reply(self, requests: RunRequests, limit_s: float | None) -> Future[bytes]:
-        """Begin to wait for the run's reply. A step needs the actor unless the run has ended."""
-        is_needed = False
-        if current_step.get() is not None:
-            is_needed = await requests.is_under_way(_status_s(limit_s))
-        refuse_nested_call(self._client.island)
-        wait_of_step = Response[None]()  # lets the hosts find a cycle that this wait is part of
-        if is_needed:
-            target = ActorName(self.group, self._actor)
-            current_step.get()._note_call(self._client.island, target, wait_of_step)
-        name = RunName(self.group, self._actor, self.id)
-        is_for_step = self._owner is not None or is_in_step()
-        reply = _submit(self, reply_of(self._client, name, is_for_step, current_step.get()))
-        wait_of_step.when_done(reply.cancel)
-        reply.add_done_callback(lambda _: wait_of_step.set_result(None))
-        return reply
-
-    def _value(self, reply: bytes, limit_s: float | None = None) -> R:
-        reply = expand(self._client, reply, limit_s)
-        try:
-            with AtHome(self._client):
-                value: R = value_of(decode_reply(reply))
-        except Exception as error:
-            if current_step.get() is not None:
-                self._blocking.note_error(error)
-            raise
-        if (step := current_step.get()) is not None:
-            step._note_ended(Callee(self.group, self._actor, self.id))  # noqa: SLF001
-        return value
-
-    async def _check_ended(self, requests: RunRequests, limit_s: float | None) -> None:
-        """Raises `TimedOut`, unless the run has ended and only its reply is still on the way."""
-        detail = ""
-        with suppress(TimedOut):
-            status = await requests.status(ANSWER_S)
-            if status.has_ended:
-                return
-            detail = f". It is {status.state}"
-            if status.error:
-                detail += f": {status.error}"
-            elif status.waits_for:
-                detail += f": it waits for {status.waits_for}"
-        raise TimedOut(f"{self!r} has not ended within {limit_s:g} s{detail}")
-
 
 class RunFollower:
     """An iterator over the `RunOutput` of a run: see `Run.follow`. It can go on after `TimedOut`,
     and after a wait was cancelled."""
 
-    _dropped = 0  # the outputs between `offset` and the first of the rows
+    # The number of outputs between `offset` and the first of `_rows`, which the run has dropped.
+    # Pickles from earlier releases lack it.
+    _dropped = 0
 
     def __init__(self, client: Client, run: Run[Any], after: int, limit_s: float | None) -> None:
         self._client = client
         self._run = run
         self._limit_s = limit_s
-        self._rows: deque[bytes] = deque()
+        self._rows: deque[bytes] = deque()  # read from the store, but not returned yet
         self.offset = after
         """The offset of the last output that this follower has returned."""
 
@@ -531,42 +462,22 @@ class RunFollower:
 
     def __next__(self) -> RunOutput:
         if not self._rows:
-            refuse_nested_call(self._client.island)
-            self._add(result_of(_submit(self._run, self._next_page())))
+            self._add(result_of(self._next_page()))
         if not self._rows:
             raise StopIteration
         return self._take()
 
     async def __anext__(self) -> RunOutput:
         if not self._rows:
-            refuse_nested_call(self._client.island)
-            self._add(await result_of_async(_submit(self._run, self._next_page())))
+            self._add(await result_of_async(self._next_page()))
         if not self._rows:
             raise StopAsyncIteration
         return self._take()
 
-    async def _next_page(self) -> OutputPage:
-        """The time limit begins with the first answer, so output that exists is always returned."""
-        loop = asyncio.get_running_loop()
-        limit_s = self._limit_s
-        began = loop.time()
-
-        run: RunRecord | None = None
-
-        def is_enough(page: OutputPage) -> bool:
-            nonlocal run
-            run = RunRecord._make(page.record)
-            limit.reschedule(None if limit_s is None else began + limit_s)
-            return bool(page.rows) or run.state in ENDED
-
-        name = RunName(self._run.group, encode_key(self._run.key), self._run.id)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_answer_s(limit_s)) as limit:
-                return await output_of(self._client, name, self.offset, is_enough)
-        detail = "" if run is None else f". {describe_wait(run)}"
-        raise TimedOut(
-            f"{self._run!r} has emitted nothing for {limit_s:g} s; you can wait again{detail}"
-        )
+    def _next_page(self) -> Future[OutputPage]:
+        run = self._run
+        name = RunName(run.group, encode_key(run.key), run.id)
+        return next_output(self._client, name, run, self.offset, self._limit_s)
 
     def _add(self, page: OutputPage) -> None:
         self._rows += page.rows
@@ -581,7 +492,7 @@ class RunFollower:
         value = None
         keep = 0
         self.offset += dropped + 1
-        if row.payload:
+        if row.payload:  # a row without one says that its step begins again
             with AtHome(self._client):
                 (value,), keywords = unpack_result(row.payload)
             keep = keywords.get(KEEP)
@@ -590,7 +501,7 @@ class RunFollower:
 
 
 def note_pickled(id: str) -> None:
-    """See `noting_runs`."""
+    """A handle of the run with this id, or a `Stored` with this digest, is being pickled."""
     if (ids := _pickled_ids.get()) is not None:
         ids.add(id)
 
@@ -598,48 +509,10 @@ def note_pickled(id: str) -> None:
 @contextmanager
 def noting_runs(ids: set[str]) -> Iterator[None]:
     """Within this `with` block, `ids` gets the ids of the runs whose handles are pickled, and the
-    digest of each `Stored`."""
+    digest of each `Stored`. A run that continues as new thus learns which children and large values
+    it passes on, so that the store keeps them."""
     token = _pickled_ids.set(ids)
     try:
         yield
     finally:
         _pickled_ids.reset(token)
-
-
-def checked_id(id: object) -> str:
-    """The id of a run. Raises `InvalidArgument`."""
-    checked = text("a run's id", id)
-    if len(checked) > MAX_ID_LENGTH:
-        raise InvalidArgument(
-            f"a run's id has {len(checked):,} characters, and may have {MAX_ID_LENGTH}"
-        )
-    return checked
-
-
-def _answer_s(limit_s: float | None) -> float | None:
-    """The time that the island may take for one answer, even within a short time limit."""
-    return None if limit_s is None else max(limit_s, ANSWER_S)
-
-
-def _status_s(limit_s: float | None) -> float:
-    return TIMEOUT_S if limit_s is None else max(limit_s, ANSWER_S)
-
-
-async def _is_done_within(future: Future[Any], limit_s: float) -> bool:
-    """Unlike `asyncio.wait_for`, it does not cancel the future."""
-    is_done = Response[None]()
-    future.add_done_callback(lambda _: is_done.set_result(None))
-    with suppress(TimeoutError):
-        async with asyncio.timeout(limit_s):
-            await is_done
-    return future.done()
-
-
-def _submit(run: Run[Any], work: Coroutine[Any, Any, T]) -> Future[T]:
-    """Begin a wait for a run."""
-    future = asyncio.run_coroutine_threadsafe(work, shared_loop())
-    context = current_context.get()
-    if isinstance(context, CallingContext):
-        island, group, actor, _ = run._identity  # noqa: SLF001 - of this module
-        context._note_wait(island, ActorName(group, actor), future)  # noqa: SLF001 - not for users
-    return future

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import paxos_ray
-from paxos_ray.durable.workflows import run as run_module
+from paxos_ray.durable.workflows import run_waits
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S, until
@@ -26,7 +26,7 @@ await step({}, child)
 
 
 def test_the_time_limit_of_a_wait_for_a_run_holds(island, start, monkeypatch):
-    monkeypatch.setattr(run_module, "ANSWER_S", 0)
+    monkeypatch.setattr(run_waits, "ANSWER_S", 0)
     run = start(WAITS.format("blocks"))
     outside.wait("wait")
     with island.without_quorum():
