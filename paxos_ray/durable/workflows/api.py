@@ -1,4 +1,11 @@
-"""`workflow` and `step`."""
+"""The decorator `workflow` and the object `step`, with which users write workflows.
+
+Most of this file is their reference, which the manual shows. `workflow` only marks a method.
+`step` checks a call, works out the *identity* by which a replay will recognize it, and hands it to
+the run's `Execution`, which does the rest.
+
+An option of steps needs a keyword in `StepCaller.options`, and a field in `StepOptions`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +18,7 @@ from typing import Any, Final, ParamSpec, TypeVar, overload
 from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.limits import check_name
-from paxos_ray.durable.workflows.execution import current_execution
+from paxos_ray.durable.workflows.execution import Execution, current_execution
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.retry_on import RetryOn, checked_retry_on
 from paxos_ray.durable.workflows.step_identity import (
@@ -24,6 +31,7 @@ from paxos_ray.durable.workflows.step_identity import (
 from paxos_ray.durable.workflows.step_orders import check_ray_options
 from paxos_ray.durable.workflows.steps import StepOptions
 from paxos_ray.durable.workflows.stored import Stored
+from paxos_ray.handles.sending import Call
 from paxos_ray.machines.classes.decorators import ON_FAILURE_MARK, PINNED, WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
@@ -251,44 +259,15 @@ class StepCaller:
                 f"step takes a function and its arguments, but has got a value of the type "
                 f"{type(function).__name__}: write step(f, x) instead of step(f(x))"
             )
-        args = tuple(map(_detached, args))
+        args = tuple(map(_usable_in_step, args))
         if kwargs:
-            kwargs = {keyword: _detached(value) for keyword, value in kwargs.items()}
+            kwargs = {keyword: _usable_in_step(value) for keyword, value in kwargs.items()}
         options = self._options
-        target = target_of(function)
         if options.ray_options and not options.detached:
             raise InvalidArgument("ray_options are for a detached step: add detached=True")
         if options.name and not options.key:
             raise InvalidArgument("only a step with a key can have a name: add key=…")
-        # Journals have this name and this digest: rule "step identity".
-        name = (options.name or options.key or target.name)[:_MAX_NAME_LENGTH]
-        call = function, args, kwargs
-        seen = Seen()
-        if options.key:
-            digest = digest_of(options.key, execution.version)
-        else:
-            digest = digest_of_call(call, execution.version, seen)
-        checksums = b""
-        with_contents = None
-        if execution.version >= Version.CONTENTS and not options.key:
-            if len(args) + len(kwargs) > 1:  # an error can name a single one without them
-                checksums = checksums_of(call, execution.version, seen)
-        if seen.by_type and execution.reads_contents and execution.arguments.can_read(seen.by_type):
-            with_contents = call
-        callables = []
-        if not (options.key or target.is_repeatable):  # a handle counts by its full name
-            for _, each in seen.values():
-                if each is function or (callable(each) and not isinstance(each, type)):
-                    callables.append(each)
-        identity = f"{name}:{digest}"
-        if name != target.name:
-            target = target._replace(name=name)
-        if not options.idempotency_keys:  # only its key makes the call of a handle safe to repeat
-            target = target._replace(is_repeatable=False)
-        if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
-            target = target._replace(blocks=True)  # its thread reads their values first
-        bound = partial(function, *args, **kwargs)
-        return execution.step(identity, bound, target, options, checksums, with_contents, callables)
+        return _ask_for_step(execution, (function, args, kwargs), options)
 
     def options(
         self,
@@ -407,8 +386,9 @@ class StepCaller:
         if ray_options is not None:
             changed["ray_options"] = check_ray_options(ray_options)
         earlier = self._options
+        # Unless a maximum was given, it grows with `pause_s`, so that it does not shorten that.
         has_default_maximum = earlier.max_pause_s == max(_DEFAULTS.max_pause_s, earlier.pause_s)
-        if max_pause_s is None and has_default_maximum:  # it must not cut a longer `pause_s` short
+        if max_pause_s is None and has_default_maximum:
             changed["max_pause_s"] = max(earlier.max_pause_s, changed.get("pause_s", 0))
         return StepCaller(earlier._replace(**changed))
 
@@ -436,8 +416,49 @@ print(island.actors("orders", Order)[17].place())  # paid 50, paid 200
 `StepCaller.options` has the options, and `StepCaller` the exact rules of replays."""
 
 
+def _ask_for_step(
+    execution: Execution, call: Call, options: StepOptions
+) -> Coroutine[Any, Any, Any]:
+    """Describe a call, so that a replay can recognize and check it, and ask the run for its step.
+
+    Journals have the name and the digest, so these must never change: rule "step identity". The
+    digest reads plain values, but of other objects and of functions only the type or the name.
+    The run therefore gets these, too, and compares them in a replay."""
+    function, args, kwargs = call
+    target = target_of(function)
+    name = (options.name or options.key or target.name)[:_MAX_NAME_LENGTH]
+    seen = Seen()  # stays empty for a step with a key, of which nothing else is compared
+    checksums = b""
+    if options.key:
+        digest = digest_of(options.key, execution.version)
+    else:
+        digest = digest_of_call(call, execution.version, seen)
+        # Checksums let an error say which of several arguments has changed.
+        if execution.version >= Version.CONTENTS and len(args) + len(kwargs) > 1:
+            checksums = checksums_of(call, execution.version, seen)
+    with_contents = None
+    if seen.by_type and execution.reads_contents and execution.arguments.can_read(seen.by_type):
+        with_contents = call
+    callables = []
+    if not target.is_repeatable:  # else it is a handle, whose digest has its full name
+        for _, each in seen.values():
+            if each is function or (callable(each) and not isinstance(each, type)):
+                callables.append(each)
+
+    if name != target.name:
+        target = target._replace(name=name)
+    if not options.idempotency_keys:  # only its key makes the call of a handle safe to repeat
+        target = target._replace(is_repeatable=False)
+    if Stored in map(type, (*args, *kwargs.values())) and not remote_name(function):
+        target = target._replace(blocks=True)  # a thread must read the stored values first
+    identity = f"{name}:{digest}"
+    bound = partial(function, *args, **kwargs)
+    return execution.step(identity, bound, target, options, checksums, with_contents, callables)
+
+
 def _checked_label(label: object) -> str | None:
-    """Labels are made of data, so no string may fail a run: an empty one is no label."""
+    """Labels often come from a run's data, such as the name of a file, and odd data must not fail
+    the run. So a long label is shortened, and an empty one counts as none."""
     if not isinstance(label, str):
         raise InvalidArgument(f"label must be a string, not {type(label).__name__}: use str()")
     plain = str.__str__(label)  # the journal must not depend on a subclass
@@ -447,6 +468,7 @@ def _checked_label(label: object) -> str | None:
     return f"{plain[: half - 1]}…{plain[-half:]}"
 
 
-def _detached(argument: Any) -> Any:
-    """A step runs outside the turns of its actor, where a collection cannot be read."""
+def _usable_in_step(argument: Any) -> Any:
+    """A durable collection can only be read while a method of its actor is running. A step runs
+    between those times, so it gets a copy."""
     return argument.copy() if isinstance(argument, DurableCollection) else argument

@@ -38,6 +38,12 @@ class Effects:
         self.output.append(packed)
         self.size += size_of(packed)
 
+    def add_message(self, message: Outgoing) -> None:
+        """Add a message that the method has sent."""
+        self.messages.append(message)
+        self.size += size_of(message)
+        self.passing_bytes += message.size
+
     def order(self, order: StepOrder) -> None:
         """Add an order."""
         self.orders.append(order)

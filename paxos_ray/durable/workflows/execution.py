@@ -1,49 +1,62 @@
-"""One run in memory: its method, which gets the entries of the journal. It is a pure object."""
+"""One run of a workflow in a host's memory.
+
+A workflow's method is a coroutine in an event loop of its own, which has no clock and no sockets.
+So the method can only go on when it is handed an *entry*: the outcome of a step, a timer, a signal
+or a cancellation. `_apply` hands it one, and runs the loop until all its tasks wait again. The
+*journal* is the list of these entries. Since nothing else reaches the method, applying the same
+entries to a new coroutine brings that to the same state. `Replay` does so after a crash.
+
+New entries arrive in *activations*, each of which is one turn of the actor. `_record` applies an
+entry, and adds the method's `Reaction` to it. Nothing is done at once: entries, messages and the
+attempts to begin are collected in `Effects`, which the host commits before it begins any attempt.
+This object does no input or output and reads no clock, so the simulator runs it, too.
+
+The steps that the method waits for are tracked by its parts: `DueSteps` until their next attempt,
+`QueuedSteps` while a limit has no room, `UndoSteps` while earlier steps go on, and `StepAttempts`
+while they run. `Inbox` has the signals. The names of rules, such as "journal order", refer to the
+list in this package's docstring.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextvars import ContextVar, copy_context
-from itertools import islice
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import BATCH_BYTES
-from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.drafts import REPLACED, Drafts, Replacement
+from paxos_ray.durable.workflows.due_steps import DueSteps
 from paxos_ray.durable.workflows.effects import Effects, size_of
 from paxos_ray.durable.workflows.function_check import FunctionCheck
+from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.identity_hints import (
-    new_fields_hint,
-    other_arguments_hint,
+    hint_for_missing_step,
     warn_if_confusable,
 )
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import Entry, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.queued_steps import QueuedSteps
+from paxos_ray.durable.workflows.reaction import EntryFields, Reaction, fields_for_began, take_all
 from paxos_ray.durable.workflows.step_attempts import StepAttempts
+from paxos_ray.durable.workflows.step_texts import describe_steps
 from paxos_ray.durable.workflows.steps import (
-    DueSteps,
+    Attempt,
     Event,
     Step,
     StepOptions,
     Target,
-    decided,
-    fields_for_began,
 )
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
-from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.errors import NoContext, TooLarge, format_error
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -94,69 +107,76 @@ class Workflow(Protocol):
 
 
 class Execution:
-    """The run whose journal begins with `start`. It needs a `Replay` first. Then call
-    `activate` for each activation, and `unwind` in the end. The method runs in a copy of the
-    caller's context."""
+    """The run whose journal begins with the entry `start`. It needs a `Replay` first, even if it is
+    new. Then call `activate` for each activation, and `unwind` in the end. The method runs in a
+    copy of the caller's context variables.
+
+    `arguments` and `functions` find out in a replay whether new code passes other content or other
+    functions to steps that have the same identity. Raises `Misfit`."""
 
     def __init__(
         self, workflow: Workflow, start: Entry, arguments: ArgumentCheck, functions: FunctionCheck
     ) -> None:
         self._workflow = workflow
-        self.arguments = arguments
-        self.functions = functions
         self._start = start
         self.seed = start.name
-        self.tenant = ""
         version, random_hex = journal.parse_seed(self.seed)
         if version > journal.VERSION:
             raise Misfit("it was begun by a later release of paxos_ray than that of its host")
         self.version = version
         """The version of the run's journal: see `Version`."""
-        self.reads_contents = version >= Version.CONTENTS
-        self.reads_functions = version >= Version.FUNCTIONS
-        """Whether the check of functions sees the run's steps. `reads_contents` says so for the
-        check of arguments. With an older journal, only a replay may ask for that, to compare two
-        versions of the code."""
-        self.loop = RunLoop(int(random_hex[:12], 16), self._report, version)
         self.continuations = start.number
         """How often the run has continued as new."""
-        self.inbox = Inbox(self.loop, version, workflow.warn)
-        self.main: asyncio.Task[Any] | None = None
+
+        # The host sets these.
+        self.tenant = ""
         self.prepare: Callable[[], None] | None = None
         """Sets further variables in the context of the method, before it begins."""
         self.host: journal.PackedProcess | None = None
         self.is_host_named = False
         """Whether this host is the last host which the journal names: see `Entry.process`."""
-        self.is_replaying = False
-        self.is_closed = False
+
+        # The method.
+        self.loop = RunLoop(int(random_hex[:12], 16), self._report, version)
+        self.inbox = Inbox(self.loop, version, workflow.warn)
+        self.main: asyncio.Task[Any] | None = None
+        """The task of the method; None before it has begun, and after `unwind`."""
         self.is_cancelled = False
-        self._is_cancellation_due = False  # it waits for the open undos
-        self.futile_retry = ""
-        """The key of a step whose recorded error the method has got again, if a retry has ended
-        without running any step."""
-        self.undone_starts: Collection[str] = ()
-        """See `History`."""
+        self._is_cancellation_due = False  # a cancellation is put off until no undo is open
+        self.is_closed = False
+        """Whether `unwind` was called."""
+        self._had_ended = False  # whether the method had ended by then
+        self._patches: dict[str, bool] = {}  # the answers of `patched`
+        self._drafts: Drafts | None = None
+
+        # Its steps.
         self._steps: dict[str, Step] = {}  # by key, those that the method waits for
+        self._occurrences: dict[str, int] = {}  # how often each identity was asked for
         self._due = DueSteps()
         self._queued = QueuedSteps()
         self._undos = UndoSteps(self._steps)
-        self.attempts = StepAttempts(self._undos)
-        self._drafts: Drafts | None = None
-        self._occurrences: dict[str, int] = {}  # how often each identity was asked for
-        self._begun: dict[str, int] = {}  # these three are from `History`
-        self._taken_back: Mapping[str, int] = {}
-        self._redone: Mapping[str, int] = {}
-        self._patches: dict[str, bool] = {}
-        self._had_ended = False  # when it was unwound
-        self._entries: Sequence[Entry] = ()  # during a replay
+        self.attempts = StepAttempts(self._undos, self._queued)
+
+        # The present activation.
         self._effects = Effects()
-        self._kind = ""  # of the present entry
-        # what the method has done in response to the present entry
-        self._stopped: list[str] = []
-        self._sent: list[tuple[str, Outgoing | Replacement | bytes]] = []
-        self._sent_bytes = 0
-        self._new_patches: list[str] = []
-        self._started: list[str] = []
+        self._kind = ""  # of the entry that is being applied
+        self._reaction = Reaction()
+
+        # Replays.
+        self.is_replaying = False
+        self._entries: Sequence[Entry] = ()  # of the journal that is being replayed
+        self.arguments = arguments
+        self.functions = functions
+        self.reads_contents = version >= Version.CONTENTS
+        """Whether `arguments` sees the steps. An older journal has no place for what it reads, but
+        a replay may still turn this on, to compare two versions of the code."""
+        self.reads_functions = version >= Version.FUNCTIONS
+        """The same for `functions`."""
+        self.undone_starts: Collection[str] = ()
+        """See `History.undone_starts`."""
+        self.futile_retry = ""
+        """The key of a step whose recorded error the method has got again, if a retry has ended
+        without running any step."""
 
     @property
     def has_ended(self) -> bool:
@@ -170,7 +190,8 @@ class Execution:
 
     @property
     def drafts(self) -> Drafts:
-        """The method's drafts. A run without any does not pay for them."""
+        """The method's replacements of output: see `RunContext.draft`. Most runs have none, so this
+        is only made when it is needed."""
         if self._drafts is None:
             self._drafts = Drafts(self._patches, self.attempts)
         return self._drafts
@@ -189,23 +210,48 @@ class Execution:
         if (step := self._due.first()) is not None:
             waits.append(f"the next attempt at {step.target.name}")
         elif self._steps:
-            waits.append(self._describe_steps())
-        if self._steps:
+            waits.append(describe_steps(self._steps.values(), self._undos.waiting))
+        if self._steps and self._queued.limits:
             waits[-1] += self._queued.describe(len(self._steps) - len(self._undos.waiting))
-            if self._undos.open:
-                waits[-1] += self._undos.describe()
+        if self._steps and self._undos.open:
+            waits[-1] += self._undos.describe()
         if self.loop.next_timer() is not None:
             waits.append("a timer")
         return ", ".join(waits)
 
     # -- for the host ---------------------------------------------------------------------------
 
+    def begin_replay(self, history: History) -> None:
+        """For `Replay`: the entries that follow are those of this history."""
+        self.is_replaying = True
+        self._entries = history.entries
+        self._patches = dict.fromkeys(history.patches, True)
+        self.undone_starts = history.undone_starts
+        self.attempts.restore(history, has_continued=self.continuations > 0)
+        self.arguments.begin_replay(history.contents, history.changing)
+        self.functions.recorded = history.functions
+        self.reads_contents |= bool(history.contents)
+        self.reads_functions |= bool(history.functions)
+
+    def end_replay(self) -> None:
+        """For `Replay`: the code fits the journal, and the entries that follow are new."""
+        self.is_replaying = False
+        self._entries = ()
+        self.arguments.end_replay()
+        self.reads_contents = self.version >= Version.CONTENTS
+        if self.version < Version.FUNCTIONS:
+            self.reads_functions = False
+            self.functions.unrecorded.clear()
+
     def activate(self, mail: Sequence[Entry], events: deque[Event], now_ms: int) -> Effects:
-        """Give the method as many of the `events` as fit into a commit, and its `mail`: signals and
-        offers, or one other message. Another thread may add events meanwhile."""
+        """Give the method new entries, and return what the host has to commit.
+
+        `events` come from the attempts in this host. As many are taken as fit into a commit, and
+        another thread may add more meanwhile. `mail` comes from the store. It has either signals
+        and offers of room under a limit, or a single timer or cancellation."""
         signals = [entry for entry in mail if entry.kind == journal.SIGNAL] if mail else []
         is_batched = self.version >= Version.BATCHED_SIGNALS
-        if self.main is None and not is_batched:
+        if self.main is None and not is_batched:  # the first journals begin before their signals
             self._record(Entry(journal.BEGIN), now_ms)
         # Signals come first, so that a retry has them if an event fails the run. The method sees
         # all of them at once, also in its first line.
@@ -232,7 +278,7 @@ class Execution:
         """Drop the run from memory. Its `finally` blocks run, but have no effects."""
         self._had_ended = self.has_ended
         self.is_closed = True
-        self.is_replaying = True
+        self.is_replaying = True  # so that what these blocks ask for is not recorded
         self.loop.unwind()
         # Both refer back to this object. The cycles would leave each run to the garbage collector.
         self.main = None
@@ -250,8 +296,9 @@ class Execution:
         with_contents: Call | None = None,
         callables: list[Any] | None = None,
     ) -> Any:
-        """Wait for the outcome of a step. `with_contents` is its call if `arguments` can read that.
-        `callables` are for `functions`. Raises `TooLarge`."""
+        """Wait for the outcome of a step, from a new attempt or from the journal. `with_contents`
+        is its call if `arguments` can read that, and `callables` are for `functions`. For
+        `checksums`, see `Entry`. Raises `TooLarge`."""
         self.check_loop()
         if len(self._steps) >= MAX_OPEN_STEPS:
             raise TooLarge(f"a run can wait for {MAX_OPEN_STEPS:,} steps at once: use a semaphore")
@@ -262,54 +309,48 @@ class Execution:
         key = f"{identity}:{occurrence}"
         future = self.loop.create_future()
         step = Step(key, call, target, options, copy_context(), future, is_new=True)
-        step.seed = self.seed
-        step.tenant = self.tenant
-        step.holds = self.version >= Version.HOLDERS
-        step.is_cleanup = self.is_cancelled
         step.checksums = checksums
         if callables and self.reads_functions:
             self.functions.add_step(key, target.name, callables)
         contents = with_contents and self.arguments.add_step(key, target.name, with_contents)
-        if self._begun:
-            step.begun = self._begun.pop(key, 0)
-            step.redone = self._redone.get(key, 0)
-            step.is_new = step.begun == self._taken_back.get(key, 0)
-        if self._drafts is not None:
-            self._drafts.add_step(step)
-        step.task = asyncio.current_task(self.loop)
-        if self.loop.orphans:
-            self.loop.overtake_orphans(step.task, target.name)
-        self._steps[key] = step
-        if options.undo:
-            self._undos.add(step)
-        if not self.is_replaying:
-            if not options.undo:
-                self._due.add(step)
-            if occurrence > 1 and (earlier := self._steps.get(f"{identity}:{occurrence - 1}")):
+        self._open(step)
+        if occurrence > 1 and not self.is_replaying:
+            if earlier := self._steps.get(f"{identity}:{occurrence - 1}"):
                 warn_if_confusable(earlier, step, self.version)
         try:
             result, error = await future
         finally:
             # An outcome removes its step. So if the step is still here, its task was cancelled.
-            cancelled_step = self._steps.pop(key, None)
+            was_cancelled = self._steps.pop(key, None) is not None
             if options.undo:
-                self._undos.waiting.pop(key, None)
-                del self._undos.open[key]
+                self._undos.remove(key)
             if with_contents and contents and not self.is_replaying:
                 self.arguments.end_step(with_contents, contents)
-            if cancelled_step is not None and not self.is_replaying:
-                self._stopped.append(key)
-                if options.limit:
-                    self._queued.withdraw(key)
-                if step.attempt is not None:
-                    step.attempt.is_cleaned_up = self._is_cleaning_up
-                    self._effects.stop.append(step.attempt)
-                    self._undos.give_up(step.attempt)
-                self.attempts.end(step, self._effects)
-                self.attempts.forget_deaths(step, self._effects)
+            if was_cancelled and not self.is_replaying:
+                self._reaction.stopped.append(key)
+                self.attempts.stop(step, self._is_cleaning_up, self._effects)
         if error is not None:
             raise error
         return result
+
+    def _open(self, step: Step) -> None:
+        """Give a new step what it needs to know of its run, and have it wait for an attempt."""
+        step.seed = self.seed
+        step.tenant = self.tenant
+        step.holds = self.version >= Version.HOLDERS
+        step.is_cleanup = self.is_cancelled
+        step.task = asyncio.current_task(self.loop)
+        if self.attempts.recorded:
+            self.attempts.restore_counts(step)
+        if self._drafts is not None:
+            self._drafts.add_step(step)
+        if self.loop.orphans:
+            self.loop.overtake_orphans(step.task, step.target.name)
+        self._steps[step.key] = step
+        if step.options.undo:
+            self._undos.add(step)
+        elif not self.is_replaying:  # else the journal may still bring its outcome
+            self._due.add(step)
 
     async def receive(self, name: str, is_whole_task: bool) -> Any:
         """See `Inbox.receive`."""
@@ -326,26 +367,18 @@ class Execution:
 
     def send(self, recipient: str, content: Outgoing | bytes) -> None:
         """Send a message, or emit a pickled value. Raises `TooLarge`."""
-        self._add_sent(recipient, content, size_of(content))
+        self.check_loop()
+        self._reaction.send(recipient, content, size_of(content))
 
     def replace_output(self, replacement: Replacement) -> None:
         """Replace the output of a step, after all that was sent so far. Raises `TooLarge`."""
-        self._add_sent(REPLACED, replacement, replacement.size)
-
-    def _add_sent(self, recipient: str, content: Outgoing | Replacement | bytes, size: int) -> None:
         self.check_loop()
-        size += self._sent_bytes
-        if size > 2 * MESSAGE_BYTES:
-            raise TooLarge(
-                "a workflow can send and emit 8 MiB before it waits for a step or a timer"
-            )
-        self._sent_bytes = size
-        self._sent.append((recipient, content))
+        self._reaction.send(REPLACED, replacement, replacement.size)
 
     def note_start(self, id: str) -> None:
-        """See `Entry.started`."""
+        """The method has started a run with this generated id: see `Entry.started`."""
         if self.version >= Version.STARTED_RUNS and not self.is_replaying:
-            self._started.append(id)
+            self._reaction.started.append(id)
 
     def patched(self, name: str) -> bool:
         """See `RunContext.patched`."""
@@ -354,7 +387,7 @@ class Execution:
             # If a replay gets here, the run has passed this line with code that had no patch.
             self._patches[name] = not self.is_replaying
             if not self.is_replaying:
-                self._new_patches.append(name)
+                self._reaction.patches.append(name)
         return self._patches[name]
 
     def check_cancellation(self) -> None:
@@ -371,7 +404,8 @@ class Execution:
                 "only a workflow's own method can use its context. In a step, call "
                 "paxos_ray.context() again"
             )
-        self.warn_in_open_generator()
+        if self.is_closed:
+            self.warn_in_open_generator()
 
     def warn_in_open_generator(self) -> None:
         """Warn if the caller cleans up an async generator that has outlasted the method."""
@@ -385,63 +419,26 @@ class Execution:
         is_error = self._kind == journal.ERROR or self.loop.has_error
         return is_error or (self.is_cancelled and self._kind != journal.TIMER)
 
-    # -- entries --------------------------------------------------------------------------------
+    # -- new entries ----------------------------------------------------------------------------
 
     def _take_event(self, event: Event, now_ms: int) -> None:
-        entry, attempt = event
-        step = attempt.step
-        if step.attempt is not attempt:  # it was cancelled
-            return
-        entry = decided(step, entry)
-        if entry.kind not in journal.PROGRESS:
-            self._effects.recorded.append(attempt)
-            self._effects.size += attempt.output_bytes
-        if entry.kind in (journal.ERROR, journal.FAILED_ATTEMPT):
-            self._undos.give_up(attempt)
-        if entry.kind == journal.CHECKPOINT:
-            if self.attempts.save(attempt, entry.payload, self._effects):
-                self._record(Entry(journal.CHECKPOINT, step.key), now_ms)
-        elif entry.kind == journal.OUTPUT:
-            if self.attempts.emit(step, entry.payload, self._effects):
-                self._record(Entry(journal.OUTPUT, step.key), now_ms)
-        elif entry.kind == journal.PUT_BACK:
-            assert step.options.limit is not None
-            self.attempts.end(step, self._effects)
-            self._queued.add(step.key, step.options.limit)
-            self._record(entry, now_ms)
-        elif entry.kind == journal.FAILED_ATTEMPT:
-            pause_ms = max(attempt.pause_ms, 0 if entry.is_restart else step.pause_ms)
-            failed_ms = max(now_ms, self.loop.now_ms)
-            # An attempt that has called `retry_after` reports the time of the next one.
-            due_ms = max(entry.due_ms, failed_ms) if entry.due_ms else failed_ms + pause_ms
-            self._record(entry._replace(due_ms=due_ms), now_ms)
-        elif entry.kind == journal.RESULT:
-            self._effects.steps += 1
-            # If there was an earlier attempt, it may still be running, and needs the keys.
-            if step.is_new:
-                self._effects.spent_keys += attempt.keys
-                self._effects.size += ITEM_BYTES * len(attempt.keys)
-            self._undos.callees.pop(step.key, None)
-            has_keys = bool(attempt.keys) or not step.is_new
-            self.attempts.let_go(step, has_keys, self._effects)
-            self._record(entry, now_ms)
-        else:
-            # After an error the run may be retried, so the keys stay until `Run.delete`.
-            if step.is_new:
-                entry = entry._replace(kept_keys=tuple(attempt.keys))
-            self.attempts.forget_deaths(step, self._effects)
+        now_ms = max(now_ms, self.loop.now_ms)  # another host's clock may have been ahead
+        if (entry := self.attempts.entry_for(event, self._effects, now_ms)) is not None:
             self._record(entry, now_ms)
 
     def _take_signal(self, entry: Entry, now_ms: int) -> None:
-        """After the method's end, it is still recorded: as unread, or for a retry."""
-        entry = entry._replace(time_ms=max(now_ms, self.loop.now_ms))  # a continuation copies it
+        """A signal is recorded even after the method's end: it counts as unread, or a retry gets
+        it."""
+        # It gets its time already here, since a run that continues as new copies its inbox.
+        entry = entry._replace(time_ms=max(now_ms, self.loop.now_ms))
         if self.has_ended:
-            entry = entry._replace(is_batched=True)
+            entry = entry._replace(is_batched=True)  # such an entry only goes into the inbox
         else:
             entry = entry._replace(since_ms=self.inbox.awaited_since_ms(entry.name))
         self._record(entry, now_ms)
 
     def _take_mail(self, entry: Entry, now_ms: int) -> None:
+        """Take a cancellation, or the store's wake-up call. Either may be out of date."""
         if entry.kind == journal.CANCEL and not self.is_cancelled:
             self._record(entry, now_ms)
         elif entry.kind == journal.TIMER and 0 < self.wake_ms <= entry.due_ms:
@@ -468,53 +465,54 @@ class Execution:
             self._record(Entry(journal.NEXT_ATTEMPT), now_ms)
 
     def _record(self, entry: Entry, now_ms: int) -> None:
-        """Apply a new entry, and add it to the journal together with the response to it."""
+        """Apply a new entry, and add it to the journal together with the reaction to it."""
         effects = self._effects
-        now_ms = max(now_ms, self.loop.now_ms)
+        now_ms = max(now_ms, self.loop.now_ms)  # a run's time never goes back
         self._apply(entry, now_ms)
         began = []
         for step in () if self.has_ended else self._due.take(now_ms):
             self._queued.remove(step.key)
             began.append(self.attempts.begin(step, effects))
-        for _, content in self._sent:
-            if isinstance(content, bytes):
-                effects.add_output(OutputRow("", content))
-            elif isinstance(content, Replacement):
-                self._new_patches += self.drafts.apply(content, effects)
-            else:
-                effects.messages.append(content)
-                effects.size += size_of(content)
-                effects.passing_bytes += content.size
-        fields = fields_for_began(began, self.version) if began else {}
+        if self._reaction.sent:
+            self._add_sent_to_effects()
+        fields = self._take_fields(began)
         fields["time_ms"] = now_ms
-        if not self.is_host_named or (began and self.version < Version.CARRIED_HOSTS):
-            fields["process"] = self.host
-            self.is_host_named = True
-        if entry.number:  # the journal has this result already
+        if entry.number:  # it is a late result, whose payload is in an earlier note
             fields["payload"] = b""
-        self._take_response(fields)
         packed = entry.pack(fields)
         effects.entries.append(packed)
         effects.size += ITEM_BYTES + len(packed)
 
-    def _take_response(self, fields: dict[str, object]) -> None:
-        """Add to the fields of an entry what else the method has done in response to it."""
-        if self._stopped:
-            fields["stopped"] = _take_all(self._stopped)
-        if self._sent:
-            fields["sent"] = tuple([to for to, _ in _take_all(self._sent) if to != REPLACED])
-        if self._new_patches:
-            fields["patches"] = _take_all(self._new_patches)
+    def _add_sent_to_effects(self) -> None:
+        effects = self._effects
+        for _, content in self._reaction.sent:
+            if isinstance(content, bytes):
+                effects.add_output(OutputRow("", content))
+            elif isinstance(content, Replacement):
+                self._reaction.patches += self.drafts.apply(content, effects)
+            else:
+                effects.add_message(content)
+
+    def _take_fields(self, began: list[Attempt]) -> EntryFields:
+        """The fields of the next entry: the attempts that begin with it, and whatever the parts of
+        this object have noted since the last one."""
+        fields = self._reaction.take_fields()
+        if began:
+            fields |= fields_for_began(began, self.version)
+        if not self.is_host_named or (began and self.version < Version.CARRIED_HOSTS):
+            fields["process"] = self.host
+            self.is_host_named = True
         if self.inbox.total:
             fields["taken"] = self.inbox.newly_taken()
         if self.functions.unrecorded:
-            fields["functions"] = _take_all(self.functions.unrecorded)
+            fields["functions"] = take_all(self.functions.unrecorded)
         if self.arguments.unrecorded and self.reads_contents:
-            fields["contents"] = _take_all(self.arguments.unrecorded)
-        if self._started:
-            fields["started"] = _take_all(self._started)
+            fields["contents"] = take_all(self.arguments.unrecorded)
         if self._undos.unrecorded:
-            fields["callees"] = _take_all(self._undos.unrecorded)
+            fields["callees"] = take_all(self._undos.unrecorded)
+        return fields
+
+    # -- all entries, new or replayed -----------------------------------------------------------
 
     def _apply(self, entry: Entry, now_ms: int = 0) -> None:
         """Give the method one entry, and run it until it waits again: rule "journal order". Only a
@@ -524,9 +522,9 @@ class Execution:
         if kind == journal.RETRY:  # the timers of a failed run stand still
             loop.postpone(max(entry.time_ms - loop.now_ms, 0))
         loop.now_ms = max(loop.now_ms, now_ms or entry.time_ms)
-        self._sent_bytes = 0
+        self._reaction.sent_bytes = 0
         self._kind = kind
-        if entry.is_batched:
+        if entry.is_batched:  # a signal that the method sees only together with the next entry
             self.inbox.add(entry)
             return
         if kind in (journal.RESULT, journal.ERROR, journal.FAILED_ATTEMPT):
@@ -544,7 +542,7 @@ class Execution:
         elif kind == journal.SIGNAL:
             self.inbox.add(entry)
         elif kind == journal.CANCEL and self.main is not None:
-            self._is_cancellation_due = bool(self._undos.open)
+            self._is_cancellation_due = bool(self._undos.open)  # an undo is never cut short
             if not self._is_cancellation_due:
                 self.is_cancelled = self.main.cancel()
         loop.run()
@@ -563,6 +561,7 @@ class Execution:
         self.inbox.deliver(self.main)
 
     def _apply_outcome(self, entry: Entry) -> None:
+        """End an attempt. The method sees a result or an error, but not a failed attempt."""
         step = self._steps.get(entry.name)
         if step is None or self.has_ended:
             raise self._missing_step(entry.name)
@@ -587,19 +586,15 @@ class Execution:
         else:
             step.future.set_result((None, value))
 
-    # -- texts ----------------------------------------------------------------------------------
+    # -- errors ---------------------------------------------------------------------------------
 
     def _missing_step(self, key: str) -> Misfit:
         name = name_in(key)
         alike = [step for step in self._steps.values() if step.target.name == name]
-        other = ", with other arguments" if alike and not self.has_ended else ""
-        if other and self.version < Version.NAMED_FIELDS:
-            other += new_fields_hint(alike)
-        elif other and self.version >= Version.CONTENTS:
-            begun = {each for entry in self._entries for each in entry.began}
-            recorded = dict(each for entry in self._entries for each in entry.checksums)
-            new = [step for step in alike if step.key not in begun]
-            other += other_arguments_hint(new, recorded.get(key, b""))
+        other = ""
+        if alike and not self.has_ended:
+            hint = hint_for_missing_step(key, alike, self._entries, self.version)
+            other = f", with other arguments{hint}"
         return self._misfit(f"the journal has the step {name}, but {self._position()}{other}")
 
     def _misfit(self, why: str) -> Misfit:
@@ -609,39 +604,21 @@ class Execution:
         return Misfit(why + hint)
 
     def _position(self) -> str:
+        """Says where the method stands, to contrast that with its journal."""
         if self.main is None or not self.main.done():
             return f"the code waits for {self.waits_for or 'nothing'}"
         error = None if self.main.cancelled() else self.main.exception()
         return f"the code has raised {format_error(error)}" if error else "the code has ended"
 
     def _describe_steps(self) -> str:
-        undos = self._undos.waiting
-        steps: Collection[Step] = self._steps.values()
-        count = len(steps) - len(undos)
-        if undos:
-            steps = list(islice((step for step in steps if step.key not in undos), 5))
-        if count != 1:
-            names = dict.fromkeys(step.target.name for step in islice(steps, 5))
-            return f"{count:,} steps ({', '.join(names)})"
-        (only,) = steps
-        listed = only.target.name
-        if only.options.label:
-            listed += f" {only.options.label!r}"
-        if only.target.actor:
-            return f"the step {listed} at the actor {decode_key(only.target.actor)!r}"
-        return f"the step {listed}"
+        return describe_steps(self._steps.values(), self._undos.waiting)
 
     def _report(self, details: dict[str, Any]) -> None:
+        """The loop's exception handler, as for a task whose error is never retrieved."""
         error = details.get("exception")
         if not self.is_replaying and error:
             log.warning("in a workflow: %s", details["message"], exc_info=error)
 
 
-def _take_all(items: list[T]) -> tuple[T, ...]:
-    taken = tuple(items)
-    items.clear()
-    return taken
-
-
 def _ignore(details: dict[str, Any]) -> None:
-    """Nobody is told of the errors of a run that is unwound."""
+    """The exception handler of a loop that is unwound."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
 from paxos_ray.durable.workflows.contents import fields_of
+from paxos_ray.durable.workflows.journal import Entry, Version
 from paxos_ray.durable.workflows.step_identity import (
     Seen,
     arguments_of,
@@ -91,6 +92,21 @@ def describe_argument(call: Call, number: int) -> str:
             if value == number:
                 return f"the argument `{name}`"
     return f"argument {number}"
+
+
+def hint_for_missing_step(
+    key: str, alike: list[Step], entries: Sequence[Entry], version: int
+) -> str:
+    """The end of an error for a journal with these `entries`, which has the step with this `key`.
+    The code does not ask for it, but for the steps `alike`, which have the same name."""
+    if version < Version.NAMED_FIELDS:
+        return new_fields_hint(alike)
+    if version < Version.CONTENTS:  # the journal has no checksums of single arguments
+        return ""
+    begun = {each for entry in entries for each in entry.began}
+    checksums = dict(each for entry in entries for each in entry.checksums)
+    new = [step for step in alike if step.key not in begun]
+    return other_arguments_hint(new, checksums.get(key, b""))
 
 
 def new_fields_hint(steps: Iterable[Step]) -> str:

@@ -9,22 +9,23 @@ class QueuedSteps:
     """The steps of a run that wait for a limit, by their keys."""
 
     def __init__(self) -> None:
-        self._limits: dict[str, str] = {}
+        self.limits: dict[str, str] = {}
+        """The name of the limit that each step waits for."""
         self._counts: Counter[str] = Counter()
         self._changes: dict[str, str] = {}
 
     def __contains__(self, key: str) -> bool:
-        return key in self._limits
+        return key in self.limits
 
     def add(self, key: str, limit: str) -> None:
         """A step waits for this limit."""
-        self._limits[key] = limit
+        self.limits[key] = limit
         self._counts[limit] += 1
         self._changes[key] = limit
 
     def remove(self, key: str) -> None:
         """A step begins an attempt, whose commit tells the store."""
-        if (limit := self._limits.pop(key, None)) is not None:
+        if (limit := self.limits.pop(key, None)) is not None:
             self._counts[limit] -= 1
         self._changes.pop(key, None)
 
@@ -40,11 +41,9 @@ class QueuedSteps:
         return changes
 
     def describe(self, open_steps: int) -> str:
-        """The end of a text about this many steps, which include these."""
-        if not self._limits:
-            return ""
+        """The end of a text about this many steps, which include these. There must be some."""
         names = ", ".join(repr(limit) for limit, count in self._counts.items() if count)
         if open_steps == 1:
             return f", which waits for the limit {names}"
-        verb = "waits" if len(self._limits) == 1 else "wait"
-        return f", of which {len(self._limits):,} {verb} for the limit {names}"
+        verb = "waits" if len(self.limits) == 1 else "wait"
+        return f", of which {len(self.limits):,} {verb} for the limit {names}"

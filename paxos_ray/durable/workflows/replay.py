@@ -28,18 +28,7 @@ class Replay:
         """The first part of `complete`, which only gives the method its entries."""
         run = self._run
         history = self._history
-        run._patches = dict.fromkeys(history.patches, True)
-        run.attempts.restore(history, has_continued=run.continuations > 0)
-        run._begun = dict(history.attempts)
-        run._taken_back = history.taken_back
-        run._redone = history.redone
-        run.undone_starts = history.undone_starts
-        run._entries = history.entries
-        run.arguments.begin_replay(history.contents, history.changing)
-        run.functions.recorded = history.functions
-        run.reads_contents |= bool(history.contents)
-        run.reads_functions |= bool(history.functions)
-        run.is_replaying = True
+        run.begin_replay(history)
         if len(history.entries) == 1:  # the run has only been started
             run._apply(history.entries[0])
         else:
@@ -61,13 +50,7 @@ class Replay:
         self._check_new_steps()
         if now_ms is None:
             return
-        run._entries = ()
-        run.arguments.end_replay()
-        run.reads_contents = run.version >= Version.CONTENTS
-        if run.version < Version.FUNCTIONS:
-            run.reads_functions = False
-            run.functions.unrecorded.clear()
-        run.is_replaying = False
+        run.end_replay()
         if run.main is None:
             return
         is_retried = history.entries[-1].kind == journal.RETRY
@@ -92,7 +75,7 @@ class Replay:
         unqueued = (step for key, step in self._steps.items() if key not in run._queued)
         undos = run._undos.waiting
         is_any_step_due = any(not step.due_ms and step.key not in undos for step in unqueued)
-        if run._sent or history.unfinished or is_any_step_due or restates_taken:
+        if run._reaction.sent or history.unfinished or is_any_step_due or restates_taken:
             run._record(Entry(journal.RESUME), now_ms)
         for key, result in late.items():
             if key in self._steps and not run.has_ended:
@@ -101,7 +84,7 @@ class Replay:
                 run._record(result, now_ms)
 
     def _replay_entries(self) -> None:
-        """Apply all entries. Afterwards, `_sent` has only the messages that are still to leave."""
+        """Apply all entries. Afterwards, the run has only the messages that are still to leave."""
         run = self._run
         history = self._history
         # These count the messages before and since the last entry that has let the method go on.
@@ -109,9 +92,9 @@ class Replay:
         recorded_since = Counter[str]()
         for entry in history.entries:
             lets_go_on = entry.kind in journal.FOR_THE_METHOD and not entry.is_batched
-            if lets_go_on and (run._sent or recorded_since):
-                replayed_before.update(recipient for recipient, _ in run._sent)
-                run._sent = []
+            if lets_go_on and (run._reaction.sent or recorded_since):
+                replayed_before.update(recipient for recipient, _ in run._reaction.sent)
+                run._reaction.sent = []
                 recorded_since = Counter()
             run._apply(entry)
             if run.loop.is_spinning and not run.has_ended:
@@ -127,13 +110,13 @@ class Replay:
 
         Raises `Misfit` unless the response to that entry has all `expected` messages."""
         run = self._run
-        replayed = run._sent
-        run._sent = []
+        replayed = run._reaction.sent
+        run._reaction.sent = []
         seen = Counter[str]()
-        for recipient, content in replayed:
-            seen[recipient] += 1
-            if seen[recipient] > recorded[recipient]:
-                run._sent.append((recipient, content))
+        for sent in replayed:
+            seen[sent.recipient] += 1
+            if seen[sent.recipient] > recorded[sent.recipient]:
+                run._reaction.sent.append(sent)
         for recipient in expected - seen:
             if recipient != EMITTED:
                 name, _, _ = recipient.rpartition(":")
@@ -166,11 +149,11 @@ class Replay:
                 continue
             if key in self._steps and key not in late:
                 attempt = run.attempts.adopt(self._steps[key], run._effects)
-                attempt.step.is_new = attempt.number == 1 + run._taken_back.get(key, 0)
+                attempt.step.is_new = attempt.number == 1 + history.taken_back.get(key, 0)
             else:
                 tag = tag_of_step(run.seed, key, history.redone[key])
                 run._effects.order(StepOrder(STOP, tag, history.attempts[key]))
-                run._stopped.append(key)
+                run._reaction.stopped.append(key)
 
     def _late_results(self) -> dict[str, Entry]:
         """The late results of the steps that the method waits for: rule "late outcomes". A step

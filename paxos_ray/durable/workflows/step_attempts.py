@@ -1,13 +1,22 @@
-"""Begins and ends the attempts of a run in memory, and orders what the store keeps for their steps:
-output, checkpoints, keys and processes. It is a part of `Execution`."""
+"""Begins and ends the attempts of a run in memory: a part of `Execution`.
+
+The journal has only the outcomes of a step. The store keeps more for it: its output, its
+checkpoint, its idempotency keys, and the process of a detached attempt. This module tracks which
+steps have any of these, and adds orders to the activation's commit to save or to free them.
+Whatever an attempt reports passes `entry_for`, which decides what the journal gets.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.history import History
-from paxos_ray.durable.workflows.journal import OutputRow
+from paxos_ray.durable.workflows.journal import Entry, OutputRow
+from paxos_ray.durable.workflows.queued_steps import QueuedSteps
 from paxos_ray.durable.workflows.step_orders import order_to_begin, order_to_end
-from paxos_ray.durable.workflows.steps import Attempt, DetachedCallees, Step
+from paxos_ray.durable.workflows.steps import Attempt, DetachedCallees, Event, Step, decided
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.machines.actors.schema.holders import STEP
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
@@ -19,13 +28,18 @@ class StepAttempts:
     """Begins and ends the attempts of a run. Its methods add to the `effects` of the present
     activation."""
 
-    def __init__(self, undos: UndoSteps) -> None:
+    def __init__(self, undos: UndoSteps, queued: QueuedSteps) -> None:
         self._undos = undos
+        self._queued = queued
         self._detached_callees: DetachedCallees | None = None
         self.level = OLDEST_SERVED
         """The island's feature level."""
         self.under_way = 0
         """The number of attempts that have no outcome yet."""
+        self.recorded: dict[str, int] = {}
+        """The number of attempts in the journal, for each step that a replay has yet to ask for."""
+        self._taken_back: Mapping[str, int] = {}  # see `History`
+        self._redone: Mapping[str, int] = {}  # likewise
         self._with_output: set[str] = set()  # the steps whose last attempt has emitted something
         self._with_checkpoint: set[str] = set()  # those that have saved one in a host
         self._ever_detached: set[str] = set()  # see `History`
@@ -33,16 +47,26 @@ class StepAttempts:
 
     def restore(self, history: History, has_continued: bool) -> None:
         """A replay begins."""
+        self.recorded = dict(history.attempts)
+        self._taken_back = history.taken_back
+        self._redone = history.redone
         self._with_output = history.with_output
         self._with_checkpoint = history.with_checkpoint
         self._ever_detached = history.ever_detached
         self._may_have_processes = bool(history.ever_detached) or has_continued
 
+    def restore_counts(self, step: Step) -> None:
+        """Tell a step that the method has just asked for how many attempts it has had."""
+        step.begun = self.recorded.pop(step.key, 0)
+        step.redone = self._redone.get(step.key, 0)
+        step.is_new = step.begun == self._taken_back.get(step.key, 0)
+
     def begin(self, step: Step, effects: Effects) -> Attempt:
         """Have the host begin an attempt after the commit."""
         is_detached = step.options.detached
         self._reset_output(step, is_detached, effects)
-        step.prepare_call()
+        if step.options.attempts > 1:
+            step.prepare_call()
         step.begun += 1
         attempt = self._add(step, effects)
         if is_detached:
@@ -71,7 +95,62 @@ class StepAttempts:
                 effects.order(order_to_end(step.attempt))
         step.attempt = None
 
-    def emit(self, step: Step, payload: bytes, effects: Effects) -> bool:
+    def stop(self, step: Step, is_cleaned_up: bool, effects: Effects) -> None:
+        """The method has cancelled a step. For `is_cleaned_up`, see `Attempt`."""
+        if step.options.limit:
+            self._queued.withdraw(step.key)
+        if step.attempt is not None:
+            step.attempt.is_cleaned_up = is_cleaned_up
+            effects.stop.append(step.attempt)
+            self._undos.give_up(step.attempt)
+        self.end(step, effects)
+        self._forget_deaths(step, effects)
+
+    def entry_for(self, event: Event, effects: Effects, now_ms: int) -> Entry | None:
+        """Take in what an attempt has reported. Returns the entry to record for it, if any."""
+        entry, attempt = event
+        step = attempt.step
+        if step.attempt is not attempt:  # it was cancelled
+            return None
+        if entry.kind in journal.PROGRESS:
+            return self._take_progress(entry, attempt, effects)
+        if entry.kind == journal.FAILED_ATTEMPT:
+            entry = decided(step, entry)  # `retry_on` may make it an error
+        effects.recorded.append(attempt)
+        effects.size += attempt.output_bytes
+        if entry.kind == journal.RESULT:
+            effects.steps += 1
+            # If there was an earlier attempt, it may still be running, and needs the keys.
+            if step.is_new:
+                effects.spent_keys += attempt.keys
+                effects.size += ITEM_BYTES * len(attempt.keys)
+            self._undos.callees.pop(step.key, None)
+            self.let_go(step, bool(attempt.keys) or not step.is_new, effects)
+            return entry
+        if entry.kind == journal.PUT_BACK:
+            assert step.options.limit is not None
+            self.end(step, effects)
+            self._queued.add(step.key, step.options.limit)
+            return entry
+        if entry.kind in (journal.ERROR, journal.FAILED_ATTEMPT):
+            self._undos.give_up(attempt)
+        if entry.kind == journal.FAILED_ATTEMPT:
+            return entry._replace(due_ms=_next_attempt_ms(entry, attempt, now_ms))
+        self._forget_deaths(step, effects)
+        # After an error the run may be retried, so the keys stay until `Run.delete`.
+        return entry._replace(kept_keys=tuple(attempt.keys)) if step.is_new else entry
+
+    def _take_progress(self, entry: Entry, attempt: Attempt, effects: Effects) -> Entry | None:
+        """Output and checkpoints are stored beside the journal. That only notes the first of each,
+        so that a replay knows which steps have any."""
+        step = attempt.step
+        if entry.kind == journal.CHECKPOINT:
+            is_first = self._save(attempt, entry.payload, effects)
+        else:
+            is_first = self._emit(step, entry.payload, effects)
+        return Entry(entry.kind, step.key) if is_first else None
+
+    def _emit(self, step: Step, payload: bytes, effects: Effects) -> bool:
         """Add to a step's output. Returns whether this is the first of its attempt."""
         effects.add_output(OutputRow(step.key, payload))
         is_first = step.key not in self._with_output
@@ -89,7 +168,7 @@ class StepAttempts:
         else:
             self._with_output.discard(key)
 
-    def save(self, attempt: Attempt, payload: bytes, effects: Effects) -> bool:
+    def _save(self, attempt: Attempt, payload: bytes, effects: Effects) -> bool:
         """Save a checkpoint. Returns whether this is the first of its step."""
         step = attempt.step
         effects.order(StepOrder(SAVE, step.tag, attempt.number, payload))
@@ -98,7 +177,7 @@ class StepAttempts:
         self._with_checkpoint.add(step.key)
         return is_first
 
-    def forget_deaths(self, step: Step, effects: Effects) -> None:
+    def _forget_deaths(self, step: Step, effects: Effects) -> None:
         """A step ends without a result. Its alarm must end, too, even if its run goes on."""
         if step.key in self._ever_detached:
             effects.order(StepOrder(END, step.tag))
@@ -135,3 +214,10 @@ class StepAttempts:
                 effects.order(StepOrder(RESET, step.tag, payload=OutputRow(step.key).pack()))
         elif has_output and step.key not in self._with_checkpoint:
             effects.add_output(OutputRow(step.key))
+
+
+def _next_attempt_ms(failure: Entry, attempt: Attempt, now_ms: int) -> int:
+    """When a step is tried again, if this attempt at it has failed just now."""
+    if failure.due_ms:  # the attempt has chosen the time, with `StepContext.retry_after`
+        return max(failure.due_ms, now_ms)
+    return now_ms + max(attempt.pause_ms, 0 if failure.is_restart else attempt.step.pause_ms)

@@ -60,6 +60,11 @@ class UndoSteps:
                 break
             step.is_before_undo = True
 
+    def remove(self, key: str) -> None:
+        """An undo has its outcome, or was cancelled."""
+        self.waiting.pop(key, None)
+        del self.open[key]
+
     def take_ready(self) -> list[Step]:
         """Remove and return those that need not wait any more."""
         first = takewhile(lambda step: step.options.undo, self._open_steps.values())

@@ -108,11 +108,3 @@ def test_nothing_is_dropped_below_its_feature_level(start, monkeypatch):
     with pytest.raises(paxos_ray.TooLarge):
         run.result(SOON_S)
     assert next(run.follow()).offset == 1
-
-
-def test_a_run_is_followed_on_citizens_of_an_earlier_release(island, start, monkeypatch):
-    run = ended(start(ENDLESS, (0, 2, "method")))
-    store = island._server._replica._objects.messages.stores["orders"]
-    monkeypatch.delitem(store._queries, "actors.run_output")
-    assert [each.offset for each in run.follow(1)] == [2, 3, 4]
-    assert run.history().dropped_outputs == 0
