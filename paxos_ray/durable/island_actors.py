@@ -20,7 +20,7 @@ from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
-    from paxos_ray.durable.limits import Limit
+    from paxos_ray.durable.limits import GivenLimits, Limit
     from paxos_ray.durable.source.options import Source
     from paxos_ray.handles.messages import Messages
 
@@ -187,9 +187,7 @@ class IslandActors(IslandObjects):
         Raises `InvalidClass`, also if a host cannot load the class; `MigrationChanged`,
         `InvalidArgument`, `InvalidArguments`, `TooLarge`, `WrongKind`, `UnknownObject`,
         `UpgradeNeeded`, `IslandHeld`, `TimedOut`."""
-        from paxos_ray.durable.calling.descriptions import about
         from paxos_ray.durable.limits import GivenLimits
-        from paxos_ray.handles.messages import TIMEOUT_S
 
         name = text("the name of actors", name)
         limit_s = None if timeout_s is None else seconds("timeout_s", timeout_s)
@@ -229,18 +227,7 @@ class IslandActors(IslandObjects):
         needs_class = args or kwargs or migrate or adopt_environment or source is not None
         if needs_class or env_file is not None or passed.keys() - DEFAULT_KEEP_S.keys():
             raise InvalidArgument("settings need the class; to change only the hosts, use scale")
-        try:
-            about(self._client, name, fresh=True)
-        except UnknownObject:
-            raise UnknownObject(
-                f"there are no durable actors named {name!r}: pass their class to deploy them"
-            ) from None
-        if passed:
-            self._set_retention(name, passed)
-        if given is not None:
-            operation = given.operation(self._client, name, is_declared=False)
-            self._client.write(operation).result(TIMEOUT_S)
-        return self._actors(name)
+        return self._find(name, passed, given)
 
     @property
     def messages(self) -> Messages:
@@ -249,6 +236,27 @@ class IslandActors(IslandObjects):
         from paxos_ray.handles.messages import Messages
 
         return Messages(self._client)
+
+    def _find(
+        self, name: str, retention: Mapping[str, Any], limits: GivenLimits | None
+    ) -> Actors[Any]:
+        """`actors` without a class. It can still change the times of `retention` and the `limits`,
+        since the store keeps these apart from the deployment."""
+        from paxos_ray.durable.calling.descriptions import about
+        from paxos_ray.handles.messages import TIMEOUT_S
+
+        try:
+            about(self._client, name, fresh=True)
+        except UnknownObject:
+            raise UnknownObject(
+                f"there are no durable actors named {name!r}: pass their class to deploy them"
+            ) from None
+        if retention:
+            self._set_retention(name, retention)
+        if limits is not None:
+            operation = limits.operation(self._client, name, is_declared=False)
+            self._client.write(operation).result(TIMEOUT_S)
+        return self._actors(name)
 
     def _set_retention(self, name: str, times: Mapping[str, Any]) -> None:
         from paxos_ray.durable.calling.port import call_store

@@ -7,6 +7,7 @@ from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire
+from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod
 from paxos_ray.handles.steps import Steps, wait, wait_async
@@ -210,10 +211,9 @@ class Semaphore(EnterableHandle):
 def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:
     """A method of a durable actor or a step notes the grants that would outlast its failure."""
     context = current_context.get()
-    note = getattr(type(context), "_note_grant", None)  # that of a query raises for any name
     token = yield from acquire(spec)
-    if note is not None and lease_ms is None:
-        note(context, spec.handle, token)
+    if isinstance(context, HandleContext) and lease_ms is None:
+        context._note_grant(spec.handle, token)  # noqa: SLF001 - not for users
     return token
 
 
