@@ -1,46 +1,32 @@
 """Feature levels: which calls, values and entries all citizens of an island understand.
 
-How a citizen applies a log entry depends on the island's level, which is part of the
-replicated state. An entry raises it, once every citizen runs a release that knows the new level;
-so citizens of two releases come to the same state while an island is upgraded. Until then a call
+Citizens stay equal only if each does the same with every entry of the log, also while some of them
+run an earlier release. So a new behaviour depends on the island's feature level, which is part of
+the replicated state, and not on the release that a citizen runs. The coordinator raises the level
+by an entry of the log, once all citizens know the new one. It is never lowered. Until then, a call
 that needs the new level is refused at its caller, with `UpgradeNeeded`.
 
-| level | since | features |
-|---|---|---|
-| 1 | 0.1.0 | everything that has no level of its own |
-| 2 | 0.2.0 | dates, times, durations, decimals and UUIDs as values; ending a session at once; a method that changes a constant is undone |
-| 3 | 0.3.0 | snapshots have large mappings in pages, and digests add up their entries; a call with very many events publishes a gap instead; a change whose answer exceeds 32 MiB is undone; mass expiries, also at the end of a session, are spread over several entries |
-| 4 | 0.3.0 | an object can get another class, and keeps its state |
-| 5 | 0.3.0 | objects can have timers; queues have dead items, delays and results; there are lists and sets; sessions can share a lock; counters can be set |
-| 6 | 0.3.0 | citizens store large values |
-| 7 | 0.3.0 | an item of a queue can be given back as if it had never been taken |
-| 8 | 0.4.0 | methods have the wall-clock time and UUIDs, and cannot call other objects; upgrades match fields by name and moved classes, and check the arguments of timers |
-| 9 | 0.5.0 | calls can have idempotency keys; items of queues can be removed by their id, and results kept for a time; a delivery that nobody received is no attempt |
-| 10 | 0.6.0 | durable actors; messages, also from methods of replicated objects |
-| 11 | 0.8.0 | objects remember their upgrades; hosts can raise alarms, and be dismissed; messages to retired objects die at once; failing timers do not fill a store; a restored island can hold its hosts, timers and messages |
-| 12 | 0.9.0 | durable actors have collections and workflows; an island can have a quota; `context` takes a kind |
-| 13 | 0.9.0 | deleting a run returns the length of its journal; hosts can restart steps |
-| 14 | 0.10.0 | runs have journals of version 2; they keep late outcomes and unread signals, can continue as new, and can be retried from a step |
-| 15 | 0.11.0 | steps can be detached, and have checkpoints; runs have large values |
-| 16 | 0.12.0 | runs and steps can be limited; timers can follow a cron expression; runs know their parents and their latest output; a retry keeps the order of signals |
-| 17 | 0.13.0 | steps retry failed children; failures are counted, and can have handlers; failed runs and idle actors can expire; a changed `keep_runs_s` applies to all runs; a retry can give steps new keys; runs have journals of version 3; all timers can be read; calls with tables are compared by their content; only a changed checkpoint is progress between two deaths of a detached step; the drain of its node is no death; runs have tenants, priorities and tags, and can be searched; limits are fair to tenants, and can be stopped; a child can begin in its parent's place under `max_runs`; a run that continues as new drops its oldest output; a method's signal for an unknown run is a dead message; hosts learn which calls may be repeated, and which actors wait for a limit; digests do not read every kept run; the keys of a retired object are removed over several entries; only the quota bounds the keys of a stored island; large tables lie in a state file |
-| 18 | 0.14.0 | retries, deletions and cancellations respect a run's family and version; the key of a signal lasts as long as its run; a query can refuse to create its actor; times of retention are kept like limits; rates follow the wall clock; runs can be searched by their end and their id; deployments from source; commits are checked against the states that their hosts have read; a short run lies in one record, and takes fewer reads; a call that waits keeps no later replies in the store |
-| 19 | 0.15.0 | a durable actor can be erased; queries can be live |
-"""  # noqa: E501 - a table
+Two kinds of code look at the level. Code that applies entries must know every level for ever,
+because a stored log is replayed at the levels at which it was written. Code that calls a running
+island checks only the levels above `OLDEST_SERVED`.
+
+A new feature gets a member of `Feature`. The manual's page on versions has a summary for users.
+"""
 
 from __future__ import annotations
 
 from typing import Final, final
 
 FIRST: Final = 1
-"""The level of an island that was never raised, and of a citizen that reports no level."""
+"""The level at which every log begins. A client also assumes it until its first answer."""
 
 LEVEL: Final = 19
 """The highest level that this release knows."""
 
 OLDEST_SERVED: Final = 17
 """The level of the oldest release whose processes can run beside those of this one. Callers take
-the features up to this level for granted. Lower levels occur only in stored logs and states."""
+the features up to this level for granted, because a client uses no island below it. An island that
+was stored with a lower level is raised when it starts."""
 
 
 @final
@@ -51,6 +37,8 @@ class Feature:
     must read, and features of one level would share one name.
     """
 
+    # -- release 0.2 ---------------------------------------------------------------------------
+
     EXTENDED_VALUES: Final = 2
     """Dates, times, timedeltas, decimals and UUIDs are plain values."""
     CLOSE_SESSION: Final = 2
@@ -60,11 +48,14 @@ class Feature:
     UNDO_REFUSED_CALLS: Final = 2
     """A call whose result is refused is undone, even if its class promises to check first."""
 
+    # -- release 0.3 ---------------------------------------------------------------------------
+
     PAGED_STATE: Final = 3
-    """Snapshots store large mappings in pages, and their digests are computed in short steps. Mass
-    expiries are spread over several entries."""
+    """Snapshots store large mappings in pages, and their digests are computed in short steps. A
+    call with very many events publishes a gap instead. Mass expiries, also those at the end of a
+    session, are spread over several entries."""
     BOUNDED_ANSWERS: Final = 3
-    """A call that changes the state is undone if its answer is too large."""
+    """A call that changes the state is undone if its answer exceeds 32 MiB."""
 
     UPGRADES: Final = 4
     """An object can get another class. The log records the citizens' version of Python."""
@@ -89,7 +80,9 @@ class Feature:
     """Citizens store large values outside of the log."""
 
     QUEUE_UNTAKE: Final = 7
-    """Queues have the method `untake`."""
+    """Queues have the method `untake`, which gives an item back as if it had never been taken."""
+
+    # -- release 0.4 ---------------------------------------------------------------------------
 
     WALL_CLOCK: Final = 8
     """The log has the leader's wall clock, for `Context.now` and `Context.uuid`."""
@@ -106,6 +99,8 @@ class Feature:
     PAUSE_WRITES: Final = 8
     """A citizen can pause writes for a shutdown."""
 
+    # -- release 0.5 ---------------------------------------------------------------------------
+
     IDEMPOTENCY_KEYS: Final = 9
     """Calls can have idempotency keys."""
     TIMER_DURATIONS: Final = 9
@@ -116,7 +111,8 @@ class Feature:
     BYTE_PAGES: Final = 9
     """Paged reads of maps and sets can be limited by bytes."""
     QUEUE_CONFIRM: Final = 9
-    """Queues have the methods `claim` and `confirm`."""
+    """Queues have the methods `claim` and `confirm`, so a delivery that nobody has received counts
+    as no attempt."""
     QUEUE_REMOVE: Final = 9
     """Queues have the methods `remove` and `cancel_unless_id`."""
     KEPT_REQUESTS: Final = 9
@@ -125,21 +121,28 @@ class Feature:
     """All citizens can continue an archived log file that is in parts. Below this level, each write
     to a URL is a whole file."""
 
+    # -- release 0.6 ---------------------------------------------------------------------------
+
     DURABLE_ACTORS: Final = 10
     """There are stores of durable actors, and programs and methods can send messages."""
 
+    # -- release 0.8 ---------------------------------------------------------------------------
+
     LONG_TURNS: Final = 11
-    """Hosts can stop turns. A periodic timer that always fails does not fill its store."""
+    """Hosts can stop the turns of actors. A periodic timer that always fails does not fill its
+    store."""
     HOST_ALARMS: Final = 11
-    """Stores of durable actors have the method `note_alarm`."""
+    """Hosts can raise alarms, by the method `note_alarm` of their store."""
     DISMISSED_HOSTS: Final = 11
-    """Stores of durable actors have the methods `dismiss` and `evict`."""
+    """Hosts can be told to leave, by the methods `dismiss` and `evict` of their store."""
     RETIRED_TARGETS: Final = 11
     """Messages to a retired object or group are dead, and never reach another of its name."""
     HOLD: Final = 11
     """A restored island can be held: no host runs, no timer fires and no message is delivered."""
     UPGRADE_HISTORY: Final = 11
     """A deployed object remembers its former classes, and its migrations."""
+
+    # -- release 0.9 ---------------------------------------------------------------------------
 
     STREAMED_SNAPSHOTS: Final = 12
     """A citizen can send and read a large snapshot while it is being written."""
@@ -157,15 +160,21 @@ class Feature:
     RESTARTED_STEPS: Final = 13
     """Hosts can restart a step."""
 
+    # -- release 0.10 --------------------------------------------------------------------------
+
     JOURNALS_2: Final = 14
     """Hosts begin journals of version 2. The store keeps the late outcomes and the unread signals
     of a run, lets it continue as new, and retries it from a step. Runs hold their idempotency keys
     and their children. The failed runs of a periodic timer are limited."""
 
+    # -- release 0.11 --------------------------------------------------------------------------
+
     LONG_STEPS: Final = 15
     """The store keeps the checkpoints of steps, and the attempts of detached steps."""
     RUN_VALUES: Final = 15
     """Runs refer to large values."""
+
+    # -- release 0.12 --------------------------------------------------------------------------
 
     LIMITS: Final = 16
     """The store limits the runs of a group, and the attempts at their steps."""
@@ -177,6 +186,8 @@ class Feature:
     """The timers of durable actors can follow a cron expression."""
     FAMILIES: Final = 16
     """A run knows its parent and its children."""
+
+    # -- release 0.13 --------------------------------------------------------------------------
 
     JOURNALS_3: Final = 17
     """Hosts begin journals of version 3."""
@@ -229,11 +240,12 @@ class Feature:
     RUN_SEARCH: Final = 17
     """The store finds runs by filters, and can change a run only if it is still as it was found."""
 
+    # -- release 0.14 --------------------------------------------------------------------------
+
     DEPENDENT_RUNS: Final = 18
     """Retries, deletions and cancellations respect the family and the version of a run."""
     EXISTING_ACTORS: Final = 18
     """A query can refuse to create its actor."""
-
     SIGNAL_KEYS: Final = 18
     """The idempotency key of a signal lasts as long as its run."""
     KEPT_RETENTION: Final = 18
@@ -258,19 +270,19 @@ class Feature:
     RECEIPTS: Final = 18
     """The store drops the replies that a caller has got while an earlier call of it waits."""
 
+    # -- release 0.15 --------------------------------------------------------------------------
+
     ERASURE: Final = 19
     """The store erases an actor with its runs, its messages and the results of its keys."""
-
     LIVE_QUERIES: Final = 19
     """A class can have live queries. Hosts of earlier releases would answer them as ordinary
     ones."""
-
     NAMED_FIELDS: Final = 19
     """The store has one operation each to start, commit, claim, retry and delete, whose optional
     fields have names."""
 
 
-# Earlier releases have these names here.
+# Earlier releases defined these levels outside of `Feature`, and programs may import them.
 COLLECTIONS: Final = Feature.COLLECTIONS
 LARGE_VALUES: Final = Feature.LARGE_VALUES
 WALL_CLOCK: Final = Feature.WALL_CLOCK
