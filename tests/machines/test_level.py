@@ -26,9 +26,10 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.errors import InvalidSnapshot
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.values.digest import run_steps
-from tests.released.installed import unpacked
+from tests.released.evaluation import evaluate
+from tests.released.installed import OLDEST_SERVED_RELEASE, unpacked
 
 OLD_DIGEST = "164f3159f2a87c0367236351f474972f7fe160510457ffe332a8cce5b5ed7fa0"
 """The digest that release 0.1.0 computes after the entries of `Story`."""
@@ -216,3 +217,9 @@ def test_each_feature_has_a_known_level_that_is_a_plain_integer() -> None:
     levels = [level for name, level in vars(Feature).items() if name.isupper()]
     assert {type(level) for level in levels} == {int}, "levels are stored and sent"
     assert set(levels) == set(range(FIRST + 1, LEVEL + 1))
+
+
+@pytest.mark.slow
+def test_the_oldest_level_that_is_served_is_that_of_the_last_release_but_one() -> None:
+    level = evaluate(OLDEST_SERVED_RELEASE, "from paxos_ray.machines import LEVEL", "LEVEL")
+    assert level == OLDEST_SERVED

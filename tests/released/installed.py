@@ -16,12 +16,13 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from unittest import SkipTest
 
 import paxos_ray
+from paxos_ray.wire.settings import CITIZEN
 from tests.support.logged_errors import python_path
 
 COMMITS = {
@@ -42,7 +43,10 @@ COMMITS = {
 }
 """The commit of each release, oldest first."""
 
-NEWEST = [*COMMITS][-1]
+SERVED = [*COMMITS][-2:]
+"""The releases whose processes can run beside those of the present package."""
+
+OLDEST_SERVED_RELEASE, NEWEST = SERVED
 
 ROOT = Path(__file__).parents[2]
 CLIENT = Path(__file__).with_name("client.py")
@@ -102,13 +106,22 @@ class Packages:
         (self.new / "paxos_ray").symlink_to(Path(paxos_ray.__file__).parent)
         self.site.symlink_to(self.old)
 
+    def of(self, version: str) -> Path:
+        """The directory of a further release."""
+        link = self.site.with_name(version)
+        if not link.exists():
+            link.symlink_to(unpacked(version))
+        return link
+
     def upgrade(self) -> None:
         """Let `site` have the new release."""
-        self._install(self.new)
+        _link(self.site, self.new)
 
-    def install_beside(self) -> None:
-        """Let new processes find the new release before `site`, whose files stay as they are."""
-        self.site.with_name(self.site.name + FIRST).symlink_to(self.new)
+    def install_beside(self, version: str | None = None) -> None:
+        """Let new processes find the new release, or this `version`, before `site`, whose files
+        stay as they are."""
+        release = self.new if version is None else self.of(version)
+        _link(self.site.with_name(self.site.name + FIRST), release)
 
     def remove_beside(self) -> None:
         """Undo `install_beside`."""
@@ -116,12 +129,14 @@ class Packages:
 
     def downgrade(self) -> None:
         """Let `site` have the old release again."""
-        self._install(self.old)
+        _link(self.site, self.old)
 
-    def _install(self, release: Path) -> None:
-        link = self.site.with_name("next")
-        link.symlink_to(release)
-        link.replace(self.site)
+
+def _link(link: Path, release: Path) -> None:
+    """Let `link` lead to this release, in one step."""
+    draft = link.with_name("next")
+    draft.symlink_to(release)
+    draft.replace(link)
 
 
 class Failed(Exception):
@@ -177,23 +192,55 @@ class Program:
 
 
 @contextlib.contextmanager
-def old_and_new(packages: Packages) -> Iterator[tuple[Program, Program]]:
-    """A client with the old release and one with the new release, on a Ray cluster with the release
-    in `packages.site`."""
+def cluster(packages: Packages) -> Iterator[Callable[[Path], Program]]:
+    """A Ray cluster with the release in `packages.site`. Yields a function that starts a client
+    with the release in a directory of `packages`."""
     with contextlib.ExitStack() as stack:
         node = Program(packages.site, "local")
         stack.callback(node.end)
         address = node.ask("address")
         token = node.ask("{name: text for name, text in os.environ.items() if 'RAY_AUTH' in name}")
-        old, new = (Program(each, address, **token) for each in (packages.old, packages.new))
-        stack.callback(new.end)
-        stack.callback(old.end)
+
+        def start_client(release: Path) -> Program:
+            client = Program(release, address, **token)
+            stack.callback(client.end)
+            return client
+
+        yield start_client
+
+
+@contextlib.contextmanager
+def old_and_new(packages: Packages) -> Iterator[tuple[Program, Program]]:
+    """A client with the old release and one with the new release, on a `cluster`."""
+    with cluster(packages) as start_client:
+        new, old = start_client(packages.new), start_client(packages.old)
         assert old.ask("paxos_ray.__file__").startswith(str(packages.old))
         assert new.ask("paxos_ray.__file__").startswith(str(packages.new))
         yield old, new
 
 
+CITIZENS = "list(island.government().citizens)"
+RENEW = "list(island.renew(timeout_s=LIMIT_S, progress=False).citizens)"
 DEPUTY = "ray.get_actor('deputy', 'paxos_ray/shop')"
+
+
+def release_of(client: Program, actor: str) -> str:
+    """The release that the actor with this name runs."""
+    release = "lambda _: sys.modules['paxos_ray'].__version__"
+    handle = f"ray.get_actor({actor!r}, 'paxos_ray/shop')"
+    version: str = client.ask(f"ray.get({handle}.__ray_call__.remote({release}))")
+    return version
+
+
+def releases_of_citizens(client: Program) -> set[str]:
+    """The releases that the citizens of the client's `island` run."""
+    return {release_of(client, CITIZEN + id) for id in client.ask(CITIZENS)}
+
+
+def assert_replicas_agree(client: Program) -> None:
+    """Wait until the client's `island` has three settled citizens, and compare their states."""
+    digests = client.ask("[citizen.digest for citizen in island.settled(LIMIT_S).citizens]")
+    assert len(digests) == 3 and len(set(digests)) == 1, digests
 
 
 def has_deputy(client: Program) -> bool:

@@ -1,4 +1,4 @@
-"""A program with this release backs up an island of the last one."""
+"""A program with this release backs up an island of the oldest release that is served."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import Packages, Program
+from tests.released.installed import OLDEST_SERVED_RELEASE, Packages, old_and_new
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
@@ -14,17 +14,10 @@ PIDS = "sorted(each.pid for each in island.status().citizens)"
 
 
 def test_a_backup_has_the_large_values_and_ends_no_citizen(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, "0.3.0")
-    old = Program(packages.old, "local")
-    token = old.ask("{name: text for name, text in os.environ.items() if 'RAY_AUTH' in name}")
-    new = Program(packages.new, old.ask("address"), **token)
-    try:
+    with old_and_new(Packages(tmp_path, OLDEST_SERVED_RELEASE)) as (old, new):
         old.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
         old.ask("island.large_map('models').put('v1', 'weights')")
         pids = old.ask(PIDS)
         new.ask(f"paxos_ray.attach('shop').backup({str(tmp_path / 'backup')!r}).size")
         assert len(list((tmp_path / "backup.values").iterdir())) == 1
         assert old.ask(PIDS) == pids
-    finally:
-        new.end()
-        old.end()

@@ -1,5 +1,5 @@
-"""A stored island of release 0.12.0 is upgraded while clients of both releases use its durable
-actors. Its tables move to state files only when it can no longer go back."""
+"""A stored island of the oldest release that is served is upgraded while clients of both releases
+use its durable actors. Before that, it goes back from an upgrade that it has begun."""
 
 from __future__ import annotations
 
@@ -8,23 +8,29 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from paxos_ray.wire.settings import CITIZEN
-from tests.released.installed import Failed, Packages, Program, old_and_new
+from tests.released.installed import (
+    CITIZENS,
+    OLDEST_SERVED_RELEASE,
+    RENEW,
+    Packages,
+    Program,
+    assert_replicas_agree,
+    old_and_new,
+    releases_of_citizens,
+)
 from tests.released.payments import ACCOUNTS
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
-LAST_IN_MEMORY = "0.12.0"
 PAYMENTS = Path(__file__).with_name("payments.py")
 ALBUMS = Path(__file__).with_name("albums.py")
-CITIZENS = "list(island.government().citizens)"
 HOST_PIDS = "sorted({accounts[key].host_pid() for key in range(ACCOUNTS)})"
 ROUNDS_PER_STAGE = 5
 
 
 def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, LAST_IN_MEMORY)
+    packages = Packages(tmp_path, OLDEST_SERVED_RELEASE)
     storage = tmp_path / "storage"
     launch = f"str(island := paxos_ray.launch('shop', 3, storage={str(storage)!r}, progress=False))"
     with old_and_new(packages) as (old, new):
@@ -34,7 +40,7 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
                 client.ask(f"globals().update(runpy.run_path({str(program)!r}))")
         old.ask(launch)
         old.ask("fill_albums(island)")
-        go_there_and_back(packages, old, storage)
+        go_there_and_back(packages, old)
         old.ask("str(accounts := island.actors('accounts', Account, hosts=2))")
         new.ask("str(island := paxos_ray.attach('shop'))")
         new.ask("str(accounts := island.actors('accounts'))")
@@ -55,25 +61,17 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
         new.ask(f"os.kill({first_host}, 9)")
         assert second_host in run_stage(), "an old and a new host beside old citizens"
 
-        renewed = new.ask("list(island.renew(timeout_s=LIMIT_S, progress=False).citizens)")
+        renewed = new.ask(RENEW)
         assert len(renewed) == 3 and not set(renewed) & set(citizens)
         assert not run_stage() & {first_host, second_host}, "only a client is old"
-        converted = (
-            "[c.conversion is None and c.state_file_bytes for c in island.status().citizens]"
-        )
-        until(lambda: all(new.ask(converted)))
 
         results = {payer: client.ask("paying.stop()") for payer, client in clients.items()}
         until(lambda: new.ask("(status := accounts.status()).timers + status.waiting") == 0)
         assert new.ask("len(accounts.dead())") == 0
         for key in range(ACCOUNTS):
             check_history(key, old.ask(f"accounts[{key}].history()"), results)
-        digests = new.ask("[citizen.digest for citizen in island.settled(LIMIT_S).citizens]")
-        assert len(digests) == 3 and len(set(digests)) == 1
-
-        with pytest.raises(Failed, match=r"a backup needs paxos_ray 0\.13 or later") as refused:
-            old.ask(f"str(island.backup({str(tmp_path / 'backup')!r}))")
-        assert refused.value.types[0] == "UpgradeNeeded"
+        assert_replicas_agree(new)
+        old.ask(f"str(island.backup({str(tmp_path / 'backup')!r}, progress=False))")
 
         new.ask("str(island.shutdown())")
         assert len(list(storage.rglob("*-state"))) == 3
@@ -83,23 +81,16 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
             check_history(key, new.ask(f"island.actors('accounts')[{key}].history()"), results)
 
 
-def go_there_and_back(packages: Packages, old: Program, storage: Path) -> None:
+def go_there_and_back(packages: Packages, old: Program) -> None:
     """Replace all citizens but one by new ones, and then by old ones again."""
     _, *leaving = old.ask(CITIZENS)
     packages.install_beside()
     old.ask("str(island.scale(5, progress=False))")
     old.ask(f"str(island.scale(3, leaving={leaving}, progress=False))")
-    assert releases_of_citizens(old) == {LAST_IN_MEMORY, paxos_ray.__version__}
-    assert not list(storage.rglob("*-state"))
+    assert releases_of_citizens(old) == {OLDEST_SERVED_RELEASE, paxos_ray.__version__}
     packages.remove_beside()
-    old.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
-    assert releases_of_citizens(old) == {LAST_IN_MEMORY}
-
-
-def releases_of_citizens(client: Program) -> set[str]:
-    release = "lambda _: sys.modules['paxos_ray'].__version__"
-    actors = (f"ray.get_actor({CITIZEN + id!r}, 'paxos_ray/shop')" for id in client.ask(CITIZENS))
-    return {client.ask(f"ray.get({actor}.__ray_call__.remote({release}))") for actor in actors}
+    old.ask(RENEW)
+    assert releases_of_citizens(old) == {OLDEST_SERVED_RELEASE}
 
 
 def await_rounds(client: Program) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,9 @@ import pytest
 
 import paxos_ray
 from paxos_ray.embedding.restoring import FORMAT
+from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.level import OLDEST_SERVED
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY
 from tests.released.state_files import NAME
 from tests.support.soon import SOON_S
@@ -75,3 +77,11 @@ def test_a_restored_island_goes_on_instead_of_being_restored(format: int, tmp_pa
         run = island.actors("orders").run("ann", "1")
         run.signal("paid", "card")
         assert run.result(SOON_S) == "card"
+
+
+def test_a_command_raises_an_old_island_to_the_level_that_it_needs(tmp_path: Path) -> None:
+    shutil.copytree(HERE / "0.3.0" / "stored" / "stopped" / "shop", tmp_path / "shop")
+    with closing(StoredFolder(str(tmp_path))) as folder:
+        island = folder.attach("shop", None)
+        assert island.counter("sold").increment.options(idempotency_key="once")() == 7
+        assert island._client.level == OLDEST_SERVED

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import Packages, Program, has_deputy
-from tests.support.soon import until
+from tests.released.installed import NEWEST, Packages, cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
@@ -26,18 +25,16 @@ REPLACE = "os.kill(island.status().citizens[-1].pid, 9)"
 
 
 def test_citizens_of_both_releases_reach_the_same_state(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, "0.2.0")
-    node = Program(packages.site, "local")
-    token = node.ask("{name: text for name, text in os.environ.items() if 'RAY_AUTH' in name}")
-    old = Program(packages.old, node.ask("address"), **token)
+    packages = Packages(tmp_path, NEWEST)
+    with cluster(packages) as start_client:
+        old = start_client(packages.old)
 
-    def check(what: str) -> None:
-        old.ask("stock.delete('7'), stock.put('7', 8), sold.increment()")
-        old.ask("jobs.put(0), jobs.take()")
-        digests = old.ask(DIGESTS)
-        assert len(digests) == 3 and len(set(digests)) == 1, what
+        def check(what: str) -> None:
+            old.ask("stock.delete('7'), stock.put('7', 8), sold.increment()")
+            old.ask("jobs.put(0), jobs.take()")
+            digests = old.ask(DIGESTS)
+            assert len(digests) == 3 and len(set(digests)) == 1, what
 
-    try:
         old.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
         for name, made in {
             "stock": "island.map('stock')",
@@ -50,7 +47,6 @@ def test_citizens_of_both_releases_reach_the_same_state(tmp_path: Path) -> None:
         for call in FILL:
             old.ask(f"str({call})")
         check("all are of the old release")
-        until(lambda: has_deputy(old))  # else it could load modules of both releases
 
         packages.upgrade()
         old.ask(REPLACE)
@@ -67,6 +63,3 @@ def test_citizens_of_both_releases_reach_the_same_state(tmp_path: Path) -> None:
         assert old.ask("stock.delete_prefix('')") == 4000
         assert old.ask("jobs.clear()") > 600
         check("after calls with too many events to publish")
-    finally:
-        for program in (old, node):
-            program.end()

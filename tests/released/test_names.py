@@ -20,15 +20,13 @@ from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
 from tests.released.evaluation import evaluate, run_here
-from tests.released.installed import COMMITS
+from tests.released.installed import COMMITS, OLDEST_SERVED_RELEASE, SERVED
 
 pytestmark = pytest.mark.slow
 
 BEFORE_THE_MOVE = "0.5.0"
 BEFORE_THE_MOVE_OF_DURABLE = "0.9.0"
 WITH_LOOSE_MODULES = "0.12.0"
-
-each_release = pytest.mark.parametrize("version", COMMITS)
 
 PUBLIC = """
 from importlib import import_module
@@ -88,7 +86,7 @@ STORED_JOBS = (
 ).read_text()
 
 
-@each_release
+@pytest.mark.parametrize("version", COMMITS)
 def test_public_classes_that_an_earlier_release_pickled_are_found(version: str) -> None:
     packages = [f"paxos_ray{name}" for name in ("", ".chaos", ".core", ".machines", ".simulation")]
     classes = evaluate(version, PUBLIC, "public(type, *argument)", packages)
@@ -97,7 +95,7 @@ def test_public_classes_that_an_earlier_release_pickled_are_found(version: str) 
     assert [name for name, cls in classes.items() if cls is not present[name]] == []
 
 
-@each_release
+@pytest.mark.parametrize("version", SERVED)
 def test_an_earlier_release_finds_the_classes_that_it_knows(version: str) -> None:
     classes = run_here(PUBLIC)["public"](type, "paxos_ray")
     pickles = {name: pickle.dumps(cls) for name, cls in classes.items()}
@@ -146,9 +144,9 @@ def test_a_host_and_a_detached_step_of_different_releases_find_the_class_of_the_
     assert evaluate(WITH_LOOSE_MODULES, released, "argument is StepJob", StepJob)
 
 
-def test_a_host_of_the_last_release_loads_the_step_of_a_new_class() -> None:
+def test_a_host_of_an_earlier_release_loads_the_step_of_a_new_class() -> None:
     step = paxos_ray.step.options(attempts=3)
-    assert evaluate(BEFORE_THE_MOVE_OF_DURABLE, "", "argument._options.attempts", step) == 3
+    assert evaluate(OLDEST_SERVED_RELEASE, "", "argument._options.attempts", step) == 3
     assert pickle.loads(pickle.dumps(step.options(grace_s=1)))._options.grace_s == 1
 
 

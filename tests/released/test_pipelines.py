@@ -11,7 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released.installed import NEWEST, Failed, Packages, old_and_new
+from tests.released.installed import NEWEST, Failed, Packages, old_and_new, release_of
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import until
 
@@ -31,10 +31,6 @@ RESULTS = {
 ONCE = ["completed"]
 TWICE = ["lost", "completed"]
 PAYMENTS = 5  # one for each run of `train`, and one for the child
-RELEASE_OF_COORDINATOR = (
-    "ray.get(ray.get_actor('coordinator', 'paxos_ray/shop').__ray_call__.remote("
-    "lambda _: sys.modules['paxos_ray'].__version__))"
-)
 
 
 @pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
@@ -86,7 +82,7 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
         packages.install_beside()
         new.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
         assert not set(new.ask(hosts)) & set(old_hosts)
-        assert new.ask(RELEASE_OF_COORDINATOR) == paxos_ray.__version__
+        assert release_of(new, "coordinator") == paxos_ray.__version__
         assert new.ask(process) == old_process is not None
         assert new.ask("[(gpu := group.status().limits['gpu']).running, gpu.waiting]") == [1, 1]
         assert new.ask("group.run('queued', RUN_ID).status().state") == "queued"

@@ -1,20 +1,33 @@
-"""An island of an earlier release is upgraded while clients of both releases use it."""
+"""A stored island that release 0.3.0 has launched is renewed to the newest release, and then to
+this one, while clients of both use it. Ray restarts its processes from the classes of 0.3.0."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.released.installed import DEPUTY, Failed, Packages, Program, has_deputy, old_and_new
+import paxos_ray
+from paxos_ray.machines import LEVEL
+from tests.released.installed import (
+    CITIZENS,
+    DEPUTY,
+    NEWEST,
+    RENEW,
+    Failed,
+    Packages,
+    Program,
+    assert_replicas_agree,
+    cluster,
+    has_deputy,
+    release_of,
+    releases_of_citizens,
+)
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
-DAY = "stock.put('day', __import__('datetime').date(2026, 1, 2))"
-"""A call with a value that needs feature level 2."""
-
+LEVEL_IN_USE = "[sold.value(), island._client.level][1]"
 SAMPLES = "__import__('importlib').import_module('paxos_ray.island.samples').recent_samples(island)"
 
 HANDLES = {
@@ -53,87 +66,75 @@ AFTER = {
 has pickled."""
 
 
-@pytest.fixture
-def packages(tmp_path: Path) -> Packages:
-    return Packages(tmp_path, "0.1.0")
+def launch_and_renew(packages: Packages, first: Program, old: Program, storage: Path) -> None:
+    """Launch the island by the `first` client, and renew it to the release of the `old` one."""
+    first.ask(f"str(island := paxos_ray.launch('shop', 3, storage={str(storage)!r}))")
+    # Ray keeps the processes of tasks, which have then loaded the first release.
+    assert sorted(first.ask("ray.get([sell.remote(island) for _ in range(2)])")) == [1, 2]
+    until(lambda: has_deputy(first))  # else it could load modules of both releases
+    packages.install_beside(NEWEST)
+    old.ask("str(island := paxos_ray.attach('shop'))")
+    old.ask(RENEW)
+    assert releases_of_citizens(old) == {NEWEST}
 
 
-@pytest.fixture
-def programs(packages: Packages) -> Iterator[tuple[Program, Program]]:
-    with old_and_new(packages) as clients:
-        yield clients
+def test_an_island_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, "0.3.0")
+    with cluster(packages) as start_client:
+        first, old, new = map(start_client, (packages.old, packages.of(NEWEST), packages.new))
+        launch_and_renew(packages, first, old, tmp_path / "storage")
+        for name, made in HANDLES.items():
+            old.ask(f"str({name} := {made})")
+        old.ask("str(watch := inventory.watch('rope'))")
+        assert {call: old.ask(call) for call in BEFORE} == BEFORE
+        things = old.ask(f"pickled({{name: globals()[name] for name in {list(HANDLES)}}})")
+        new.ask(f"globals().update(unpickled({things!r}))")
+        for client in (old, new):
+            client.ask("str(counting := Counting(sold))")
+        assert new.ask(LEVEL_IN_USE) < LEVEL
+        citizens = new.ask(CITIZENS)
+
+        # The coordinator of 0.3.0 has launched these citizens, so they restart from its class.
+        packages.install_beside()
+        pid = new.ask("(last := island.status().citizens[-1]).pid")
+        new.ask(f"os.kill({pid}, 9)")
+        pids = "[each.pid for each in island.status().citizens if each.id == last.id]"
+        until(lambda: new.ask(pids) not in ([], [None], [pid]))
+        assert releases_of_citizens(new) == {NEWEST, paxos_ray.__version__}
+
+        renewed = new.ask(RENEW)
+        assert len(renewed) == 3 and not set(renewed) & set(citizens)
+        until(lambda: new.ask(LEVEL_IN_USE) == LEVEL)
+        old.ask("str(since := island.status().citizens[0].applied)")
+
+        new.ask("os.kill(island.status().coordinator.pid, 9)")
+        new.ask(f"ray.kill({DEPUTY}, no_restart=False)")
+        check_both_clients(old, new)
+        assert release_of(new, "coordinator") == paxos_ray.__version__
+
+        counted = [value for client in (old, new) for value in client.ask("counting.stop()")]
+        assert sorted(counted) == list(range(1, new.ask("sold.value()") + 1)), "each counts once"
+        assert_replicas_agree(new)
 
 
-def is_too_early(client: Program) -> bool:
-    """Whether the island still refuses values that are new in this release."""
-    try:
-        client.ask(DAY)
-    except Failed as failed:
-        if "UpgradeNeeded" not in failed.types:
-            raise
-        return True
-    return False
-
-
-def test_an_island_is_upgraded_while_it_is_used(
-    packages: Packages, programs: tuple[Program, Program]
-) -> None:
-    old, new = programs
-
-    # Launch an island with the old release. Run tasks, too: Ray keeps their processes, which have
-    # loaded the old release.
-    old.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
-    assert sorted(old.ask("ray.get([sell.remote(island) for _ in range(2)])")) == [1, 2]
-    for name, made in HANDLES.items():
-        old.ask(f"str({name} := {made})")
-    old.ask("str(watch := inventory.watch('rope'))")
-    old.ask("str(days := stock.watch('day'))")
-    assert {call: old.ask(call) for call in BEFORE} == BEFORE
-    things = old.ask(f"pickled({{name: globals()[name] for name in {list(HANDLES)}}})")
-    new.ask(f"globals().update(unpickled({things!r}))")
-    for client in programs:
-        client.ask("str(counting := Counting(sold))")
-    assert is_too_early(new)
-    citizens = new.ask("list(island.government().citizens)")
-
-    until(lambda: has_deputy(old))  # else it could load modules of both releases
-    packages.upgrade()
-    renewed = old.ask("list(island.renew(timeout_s=LIMIT_S, progress=False).citizens)")
-    assert len(renewed) == 3 and not set(renewed) & set(citizens)
-    assert is_too_early(new), "its coordinator is of the old release"
-    with pytest.raises(Failed, match="keeps no events"):
-        new.ask("island.events()")
-    with pytest.raises(Failed, match="keeps no samples"):
-        new.ask(SAMPLES)
-    old.ask("str(since := island.status().citizens[0].applied)")
-
-    new.ask("os.kill(island.status().coordinator.pid, 9)")
-    new.ask(f"ray.kill({DEPUTY}, no_restart=False)")
-    until(lambda: not is_too_early(new))
+def check_both_clients(old: Program, new: Program) -> None:
     assert {call: new.ask(call) for call in AFTER} == AFTER
     with pytest.raises(Failed, match="9 rope wanted") as refused:
         new.ask("inventory.take('rope', 9)")
     assert "OutOfStock" in refused.value.types
 
-    # The old client still works: it can release its lock, gets events, and reads a log with new
-    # kinds of entries.
+    # The old client can still release its lock, gets events, and reads the log.
     assert old.ask("till.release(1)") is None
     assert old.ask("[watch.next(60).event for _ in range(2)]") == [["took", 2], ["took", 1]]
     operations = (
         "(operation for entry in island.log(since, timeout_s=60) for operation in entry.operations)"
     )
     assert old.ask(f"next(each.value for each in {operations} if each.object == 'ids')") == 6
-    assert old.ask("days.next(60).event[1]") == "2026-01-02"
-    assert old.ask("stock.get('day')") == "2026-01-02"
 
-    # Ray has restarted the coordinator with the methods of the old release. It starts hosts, too.
+    # The coordinator has only the methods of 0.3.0, which knew no hosts, events or samples.
     new.ask("str(Echo := type('Echo', (), {'echo': lambda self, text: text}))")
     assert new.ask("island.actors('echoes', Echo, hosts=1)['a'].echo('hello')") == "hello"
-    assert old.ask("len(island.status().citizens)") == 3
-    assert "coordinator" in new.ask("[event.kind for event in island.events()]")
+    for client in (old, new):
+        assert client.ask("len(island.status().citizens)") == 3
+        assert {"coordinator", "upgraded"} <= {*client.ask("[e.kind for e in island.events()]")}
     until(lambda: new.ask(f"any(sample.writes_per_s for sample in {SAMPLES})"))
-
-    counted = [value for client in programs for value in client.ask("counting.stop()")]
-    assert sorted(counted) == list(range(1, new.ask("sold.value()") + 1)), "each once, none lost"
-    digests = new.ask("[citizen.digest for citizen in island.settled(LIMIT_S).citizens]")
-    assert len(digests) == 3 and len(set(digests)) == 1

@@ -51,6 +51,7 @@ PARTS = {
         "released/test_orders.py",
         "released/test_programs.py",
         "released/test_upgrade.py",
+        "released/test_window.py",
         "test_examples.py",
     ],
 }
