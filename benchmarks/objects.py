@@ -185,7 +185,7 @@ def _longest(donor: Donor, snapshots: SnapshotSender, what: str) -> float:
         if what == "nothing":
             done = now - began > 1.0
         elif number is not None:
-            done = snapshots.fetch(number) is not None
+            done = isinstance(snapshots.fetch(number), list)
         elif what == "checkpoint":
             done = deployed.snapshot()["checkpoint"] is not checkpoint
         else:

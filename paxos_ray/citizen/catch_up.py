@@ -23,6 +23,7 @@ from paxos_ray.core.messages import Behind, Denied, Request, Synchronize
 from paxos_ray.storage.kept_log import BATCH_BYTES, KeptLog
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.reports import InstallProgress
+from paxos_ray.wire.requests import ReadKeptLog
 from paxos_ray.wire.settings import CITIZEN
 
 log = logging.getLogger("paxos_ray")
@@ -131,7 +132,7 @@ class CatchUp:
                 if donor != state.identity.id and self._read_from(donor):
                     self._read_bytes = 0
                     break
-            except Exception as error:  # noqa: BLE001 - it has ended, or runs an earlier release
+            except Exception as error:  # noqa: BLE001 - it has ended, or cannot be reached
                 log.info("the log cannot be read from %s: %s", donor, error)
         with state.lock:
             top = state.legislator.log.top
@@ -147,13 +148,13 @@ class CatchUp:
         from paxos_ray.transport.ray_calls import named
 
         peer = Peer(named(CITIZEN + donor, state.settings.island), state.credentials)
-        recipient = state.identity.id, state.identity.cookie
         while True:
             since = state.legislator.log.top
             # Entries wait for slow checkpoints, and are not trimmed until they are applied.
             while state.legislator.stateful and state.applied_log.replica.applied < since:
                 time.sleep(_POLL_INTERVAL_S)
-            sealed = peer.committed.remote(since, recipient).wait(_READ_TIMEOUT_S)
+            request = ReadKeptLog(since=since, id=state.identity.id, cookie=state.identity.cookie)
+            sealed = peer.request(request).wait(_READ_TIMEOUT_S)
             if sealed is None:
                 return False
             self._receive(sealed)

@@ -28,7 +28,6 @@ from paxos_ray.local.processes import LocalProcesses
 from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import (
-    IslandError,
     IslandShutDown,
     StorageError,
     TimedOut,
@@ -96,11 +95,8 @@ class OwnerProxy(IslandServer):
         future: Future[Any] = Future()
 
         def done(result: Any, error: Exception | None) -> None:
-            if isinstance(error, ConnectionLost) and method not in _OF_ONE_OWNER:
+            if isinstance(error, ConnectionLost):
                 self.ask(method, arguments, done)
-            elif isinstance(error, ConnectionLost):
-                why = "the process that had it has ended meanwhile: run the command again"
-                settle(future, None, IslandError(f"island {self.name!r}: {why}"))
             else:
                 settle(future, result, error)
 
@@ -227,9 +223,6 @@ class OwnerProxy(IslandServer):
         self.citizen_id = welcome.citizen_id
         self.owner = owner
         return True
-
-
-_OF_ONE_OWNER = frozenset({"fetch"})  # it reads a state that the process has frozen
 
 
 def _on_answer(done: Done, pickled: bytes | None, error: Exception | None) -> None:

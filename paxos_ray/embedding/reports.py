@@ -27,6 +27,7 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Node, Progress
+from paxos_ray.wire.requests import ReadEvents, ReadSamples, ReportActivity
 from paxos_ray.wire.version import __version__
 
 if TYPE_CHECKING:
@@ -110,18 +111,12 @@ class Reporter:
         with self._lock:
             self._maintenance.events.merge([event])
 
-    def progress(
-        self,
-        news: int = -1,
-        limit_s: float = 0.0,
-        samples_since: float | None = None,
-        events: Rows | None = None,
-    ) -> Progress:
+    def progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
         """See `Coordinator.progress`. The shape of this island never changes."""
         if news == 0:
             self._has_ended.wait(limit_s)
         state = self._citizen.state
-        progress = Progress(
+        return Progress(
             republic=state.identity.republic,
             settings=state.settings,
             target=state.target,
@@ -131,18 +126,21 @@ class Reporter:
             underway=(),
             news=0,
         )
-        if events is not None:
-            can_read = state.lock.wait_until_free(_PING_TIMEOUT_S)  # else a method does not return
-            with self._lock:
-                if can_read:
-                    self._maintenance.check_groups(self._groups())
-                self._maintenance.events.merge(from_rows(events))
-                progress = replace(progress, events=to_rows(self._maintenance.events.known.events))
-        if samples_since is not None:
-            with self._lock:
-                samples = self._maintenance.samples(samples_since)
-            progress = replace(progress, samples=tuple(map(tuple, samples)))
-        return progress
+
+    def read_events(self, request: ReadEvents) -> Rows:
+        """Answer this request, as a coordinator does."""
+        lock = self._citizen.state.lock
+        can_read = lock.wait_until_free(_PING_TIMEOUT_S)  # else a method does not return
+        with self._lock:
+            if can_read:
+                self._maintenance.check_groups(self._groups())
+            self._maintenance.events.merge(from_rows(request.new))
+            return to_rows(self._maintenance.events.known.events)
+
+    def read_samples(self, request: ReadSamples) -> tuple[tuple[Any, ...], ...]:
+        """Answer this request, as a coordinator does."""
+        with self._lock:
+            return tuple(map(tuple, self._maintenance.samples(request.since)))
 
     def survey(self, digest: bool, limit_s: float) -> IslandReport:
         """See `Coordinator.survey`."""
@@ -238,7 +236,7 @@ class Reporter:
         if ping is None or ping.activity.done():
             ping = _Ping(time.monotonic(), Future())
             done = partial(settle, ping.activity)
-            shared_loop().call_soon_threadsafe(hosts.ask, id, "ping", (0.0,), done)
+            shared_loop().call_soon_threadsafe(ReportActivity().send, partial(hosts.ask, id), done)
         return ping
 
     def _run(self) -> None:

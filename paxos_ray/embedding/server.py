@@ -10,6 +10,7 @@ from typing import Any
 from typing_extensions import override
 
 from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.citizen.requests import citizen_handlers
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import RemoteCall
 from paxos_ray.core.position import Position
@@ -24,6 +25,7 @@ from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
+from paxos_ray.wire.requests import REQUEST, Handlers, ReadEvents, ReadLimits, ReadSamples
 from paxos_ray.wire.settings import Limits
 
 _LOG_METHODS = "open", "write", "read"
@@ -35,7 +37,7 @@ class EmbeddedServer(IslandServer):
 
     blocking_methods = frozenset(
         {"watch", "holders", "look", "extract", "progress", "survey"}
-        | {"keep_piece", "has_value", "read_piece", "freeze", "fetch"}
+        | {"keep_piece", "has_value", "read_piece", REQUEST}
     )
 
     def __init__(self, thread: CitizenThread, citizen: Citizen) -> None:
@@ -54,8 +56,12 @@ class EmbeddedServer(IslandServer):
         self.extract = citizen.read_log
         self.command_sessions: frozenset[Position] = frozenset()
         """The sessions of commands in other processes, which outlive this owner."""
-        self.freeze = citizen.snapshots.freeze
-        self.fetch = citizen.snapshots.fetch
+        self.handlers = Handlers(
+            *citizen_handlers(citizen),
+            ReadLimits.handler(lambda _: self.settings.limits),
+            ReadEvents.handler(self.reporter.read_events),
+            ReadSamples.handler(self.reporter.read_samples),
+        )
         self._loop = shared_loop()
 
     @property

@@ -12,6 +12,7 @@ import os
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import ray
@@ -20,10 +21,11 @@ from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.machines.errors import InvalidClass, UnknownObject
 from paxos_ray.process_changes import Hold
 from paxos_ray.system import raise_file_limit, resident_bytes
-from paxos_ray.transport.rpc import signed_methods
+from paxos_ray.transport.rpc import serve_async, signed_methods
 from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import IslandShutDown
 from paxos_ray.wire.reports import LineAddress, RayAddress
+from paxos_ray.wire.requests import HOST_ENTRY, Handlers
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials
 
@@ -76,6 +78,7 @@ class Host:
         sys.setswitchinterval(_SWITCH_INTERVAL_S)
         self._credentials = credentials
         self._service: HostService
+        self._requests: Handlers
         ray_address = await in_thread(own_address)
         starting = self._start(island, settings, name, id)
         line, error = await asyncio.wrap_future(
@@ -87,11 +90,13 @@ class Host:
         """Answers once the host has loaded its class, or has failed to."""
         return self._introduction
 
-    async def ping(self, delay_s: float, key: str | None = None) -> Any:
-        """Answer after this time, with `HostService.activity`; releases before 0.8 with None. If
-        the host dies meanwhile, the caller learns that at once."""
+    async def ping(self, delay_s: float, *further: Any) -> Any:
+        """Answer after this time, with `HostService.activity`. If the host dies meanwhile, the
+        caller learns that at once. Only older releases pass `further` arguments."""
         await asyncio.sleep(delay_s)
-        return self._service.activity(key)
+        if further:
+            return await serve_async(self._requests, "ping", (delay_s, *further))
+        return self._service.activity()
 
     async def exchange(self, request: bytes) -> bytes:
         """See `HostService.exchange`. This is for callers without a line."""
@@ -104,10 +109,9 @@ class Host:
         shared_loop().call_soon_threadsafe(self._service.exchange, request, respond)
         return await response
 
-    async def waits_for(self, key: str) -> Any:
-        """See `HostService.present_waits`."""
-        waits = self._service.present_waits(key)
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waits, shared_loop()))
+    async def waits_for(self, *arguments: Any) -> Any:
+        """The entry for requests, see `wire.requests`."""
+        return await serve_async(self._requests, HOST_ENTRY, arguments)
 
     async def note_waits(self, name: Any, targets: list[Any]) -> bool:
         """See `HostService.note_waits`."""
@@ -132,6 +136,7 @@ class Host:
         from paxos_ray.durable.runtime.log_records import show_attributes
         from paxos_ray.durable.runtime.marked_output import mark_output
         from paxos_ray.durable.runtime.misuse import exit_actor
+        from paxos_ray.durable.runtime.requests import host_handlers
         from paxos_ray.durable.runtime.service import HostService
         from paxos_ray.durable.runtime.turn_loop import use_asyncios_loops
         from paxos_ray.durable.source.loading import install
@@ -161,6 +166,7 @@ class Host:
             self._service = await in_thread(HostService, client, name, id, deployment, processes)
         except InvalidClass as error:
             return None, without_values(str(error), variables.items())  # the island stores it
+        self._requests = host_handlers(self._service)
         gc.freeze()  # modules and deployed code stay in use
         gc.set_threshold(_GC_THRESHOLD)
         line = await self._accept_lines(settings) if settings.lines else None
@@ -173,10 +179,7 @@ class Host:
         from paxos_ray.lines.server import LineServer
         from paxos_ray.transport.line_rpc import line_methods
 
-        async def ping(delay_s: float, key: str | None = None) -> Any:
-            await asyncio.sleep(delay_s)
-            return self._service.activity(key)
-
+        ping = partial(Host.ping, self)  # the actor's own method takes only signed calls
         table: dict[str, Callable[..., Any]] = {"exchange": self._service.exchange, "ping": ping}
         server = LineServer(line_methods(self._credentials, table))
         try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Any
 
 from ray.exceptions import RayError, RayTaskError
@@ -25,6 +24,7 @@ from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.large_values import by_content
 from paxos_ray.wire.reports import Holdings
+from paxos_ray.wire.requests import BeginSnapshot
 
 FAILURES = (RayError,)
 """The errors of a donor that has ended, beside those of this package."""
@@ -45,8 +45,8 @@ class RayDonor:
         """See `Donor.parts`."""
         introduction = self._member.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S)
         if introduction.level >= Feature.ERASURE:
-            freeze = partial(self._member.citizen.freeze.remote, True, True, True)
-            await_erasures(lambda question: freeze(question).get(ANSWER_TIMEOUT_S))
+            donor = self._member.citizen
+            await_erasures(lambda request: donor.request(request).get(ANSWER_TIMEOUT_S))
         return self._fetcher.parts()
 
     def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:
@@ -107,5 +107,5 @@ def copy_state(donor: Member) -> list[Any]:
 
 
 def _copy_once(donor: Member) -> list[Any]:
-    number = donor.citizen.freeze.remote(True).get(ANSWER_TIMEOUT_S)
+    number = donor.citizen.request(BeginSnapshot()).get(ANSWER_TIMEOUT_S)
     return await_pieces(donor.citizen, number, lambda _: None, ANSWER_TIMEOUT_S)

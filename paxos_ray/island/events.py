@@ -12,6 +12,7 @@ from paxos_ray.island.control import Control
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import START, EventList, IslandEvent, Rows, from_rows, to_rows
+from paxos_ray.wire.requests import ExchangeEvents, ReadEvents
 
 if TYPE_CHECKING:
     from paxos_ray.coordinator.relaying.members import Member
@@ -21,9 +22,9 @@ TIMEOUT_S = 2.0
 
 
 def read_events(control: Control, deadline: Deadline, new: Rows = ()) -> tuple[IslandEvent, ...]:
-    """The events that the coordinator has, with the `new` ones added. Raises `UpgradeNeeded`, and
-    the errors of `Control.ask`."""
-    return from_rows(control.progress_with("events", deadline, None, new).events)
+    """The events that the coordinator has, with the `new` ones added. Raises the errors of
+    `Control.ask`."""
+    return from_rows(control.request(ReadEvents(new=new), deadline))
 
 
 def tell_coordinator(control: Control, event: IslandEvent) -> None:
@@ -38,8 +39,7 @@ def tell_citizens(members: Iterable[Member], events: Iterable[IslandEvent]) -> l
     merged, rows, deadline = EventList(), to_rows(events), Deadline(TIMEOUT_S)
     for member in members:
         with contextlib.suppress(CallFailed, PaxosError):
-            limit_s = deadline.left_s(at_least=0.1)
-            if member.citizen.introduce.remote(None).get(limit_s).release:
-                known, _ = member.citizen.portray.remote(False, (rows, START)).get(limit_s)
-                merged.merge(from_rows(known))
+            call = member.citizen.request(ExchangeEvents(events=rows, since=START))
+            known, _ = call.get(deadline.left_s(at_least=0.1))
+            merged.merge(from_rows(known))
     return merged.events

@@ -18,7 +18,6 @@ from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.schema.run_rows import QUEUED, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.errors import TooManyMessages, UnknownRun
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 
 if TYPE_CHECKING:
@@ -78,8 +77,6 @@ class GroupRoom:
             self._sent_part += max(_part(known, 1, size), _LEAST_PART)
             if self._sent_part < _READ_INTERVAL:
                 return False
-        if not await Waiter(group._client).has_level(Feature.RUN_SEARCH):  # noqa: SLF001
-            return False
         counts = await _reader_of(group)(Store.backlog)
         starts = self._unanswered.copy().values()
         count = counts["waiting"] + counts["dead"] + len(starts)

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.snapshots.erasures import await_erasures
@@ -22,6 +22,9 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition, part_of
 from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.large_values import by_content
+from paxos_ray.wire.requests import FetchSnapshot, FetchStreamed, ReadRows, Request, RowsAnswer
+
+A = TypeVar("A")
 
 _POLL_INTERVAL_S = 0.005
 
@@ -40,21 +43,23 @@ class LocalDonor:
     def parts(self) -> Iterator[CopyPart]:
         """See `Donor.parts`."""
         position = CopyPosition()
-        freeze = partial(self._call, "freeze", True, True, True)
-        await_erasures(freeze)
-        while len(answer := freeze(tuple(position))) != len(Frozen._fields):
-            part = part_of(answer)
+        await_erasures(self._request)
+        while "part" in (answer := self._read_rows(position)):
+            part = part_of(answer["part"])
             position = part.after
             yield part
-        self._frozen = Frozen(*answer)
+        self._frozen = Frozen(*answer["snapshot"])
 
     def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:
         """See `Donor.snapshot`."""
-        fetch = partial(self._call, "fetch")
+
+        def fetch(key: int, first: int) -> list[Any] | None:
+            return self._request(FetchStreamed(key=key, first=first))
 
         def pieces() -> Iterator[memoryview]:
-            while not isinstance(answer := fetch(self._frozen.number), list):
-                report_bytes(answer or 0)
+            request = FetchSnapshot(number=self._frozen.number)
+            while isinstance(answer := self._request(request), int):
+                report_bytes(answer)
                 time.sleep(_POLL_INTERVAL_S)
             credentials = self._client.credentials.under(self.republic)
             return SnapshotReader(answer, credentials, fetch=fetch).pieces
@@ -65,12 +70,15 @@ class LocalDonor:
         """See `Donor.rows_until`."""
         return Position(*self._frozen.position)
 
-    def _call(self, method: str, *arguments: Any) -> Any:
+    def _read_rows(self, position: CopyPosition) -> RowsAnswer:
+        return self._request(ReadRows(position=(*position,), with_references=True, streamed=True))
+
+    def _request(self, request: Request[A]) -> A:
         self._client.check()
         # Not in this thread, where Ctrl-C could interrupt the copying of the state.
-        answer: Future[Any] = Future()
+        answer: Future[A] = Future()
         ask = self._client.coordinator.ask
-        shared_loop().call_soon_threadsafe(ask, method, arguments, partial(settle, answer))
+        shared_loop().call_soon_threadsafe(request.send, ask, partial(settle, answer))
         try:
             return answer.result()
         except LookupError:

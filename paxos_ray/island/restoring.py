@@ -41,7 +41,8 @@ from paxos_ray.wire.errors import (
     error_line,
 )
 from paxos_ray.wire.large_values import Content
-from paxos_ray.wire.reports import CitizenReport, Holdings
+from paxos_ray.wire.reports import Holdings
+from paxos_ray.wire.requests import ReportStatus
 from paxos_ray.wire.settings import CITIZEN, RECOVERY, Settings
 from paxos_ray.wire.signing import Credentials
 
@@ -118,7 +119,7 @@ def check_room_for_others(name: str, first: Member, settings: Settings, citizens
     if settings.storage is None or citizens == 1:
         return
     try:
-        report: CitizenReport = first.citizen.portray.remote(False).get()
+        report = first.citizen.request(ReportStatus()).get()
     except CallFailed as error:
         raise _first_ended(name, error) from None
     check_room(settings, report.storage_bytes or 0, citizens - 1)

@@ -6,6 +6,7 @@ from paxos_ray.island.island import Island
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.reports import Sample
+from paxos_ray.wire.requests import ReadSamples
 
 __all__ = ["Sample", "recent_samples"]
 
@@ -17,7 +18,7 @@ def recent_samples(
     minutes. A second without data, such as one before the coordinator's restart, has none.
 
     The latest sample can be five seconds old, or one if this is called every second. Raises
-    `TimedOut`, `IslandShutDown`, and `UpgradeNeeded` if the coordinator keeps no samples."""
+    `TimedOut`, `IslandShutDown`."""
     control = island._control  # noqa: SLF001 - a method of `Island` would be public
-    progress = control.progress_with("samples", Deadline(timeout_s), since)
-    return tuple(from_fields(Sample, fields) for fields in progress.samples)
+    samples = control.request(ReadSamples(since=since), Deadline(timeout_s))
+    return tuple(from_fields(Sample, fields) for fields in samples)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.durable.runtime.requests import host_handlers
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.local.processes import LocalProcesses
@@ -24,6 +25,7 @@ from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.process_changes import Hold, set_variables
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import IslandShutDown, PaxosError
+from paxos_ray.wire.requests import REQUEST, PlainRequest, parse_request
 
 if TYPE_CHECKING:
     from paxos_ray.durable.data.deployment_fields import Deployed
@@ -86,6 +88,8 @@ class LocalHosts:
         elif method == "exchange":
             self._unanswered[done] = host
             loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
+        elif method == REQUEST:
+            spawn(_answer_request(service, PlainRequest(*arguments), done))
         elif method == "waits_for":
             waits = spawn(service.present_waits(*arguments))
             waits.add_done_callback(
@@ -299,3 +303,12 @@ def _is_changing(group: Summary) -> bool:
     """Whether hosts are starting or leaving, and the first of them has not failed."""
     is_stuck = group.get("held") or (group["error"] and not any(h.node for h in hosts_in(group)))
     return "departed" in group or not (group["settled"] or is_stuck)
+
+
+async def _answer_request(service: HostService, request: PlainRequest, done: Done) -> None:
+    try:
+        answer = await host_handlers(service).answer_async(parse_request(*request))
+    except Exception as error:  # noqa: BLE001 - the caller gets it
+        done(None, error)
+    else:
+        done(answer, None)

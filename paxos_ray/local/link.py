@@ -20,6 +20,7 @@ from paxos_ray.client.interfaces import (
 )
 from paxos_ray.local.server import Done, IslandServer
 from paxos_ray.wire.messages import ReplicaRoster
+from paxos_ray.wire.requests import REQUEST, Request
 from paxos_ray.wire.signing import Credentials
 
 
@@ -33,6 +34,10 @@ class LocalProcess(RemoteProcess):
     @override
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         self._server.ask(method, arguments, done)
+
+    def request(self, request: Request[Any]) -> RemoteCall:
+        """Send a request, from any thread."""
+        return self._server.call(REQUEST, tuple(request.plain()))
 
     def __getattr__(self, method: str) -> _Method:
         return _Method(self._server, method)

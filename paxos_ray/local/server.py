@@ -17,6 +17,7 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import NoAnswer, RemoteCall, ValueStores
 from paxos_ray.process_changes import Hold
 from paxos_ray.retry import spawn
+from paxos_ray.wire.requests import Handlers, parse_request
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 Done = Callable[[Any, Exception | None], None]
@@ -69,13 +70,14 @@ def outcome_of(call: Callable[..., Any], *arguments: Any) -> tuple[Any, Exceptio
 
 class IslandServer(ABC):
     """Is both the coordinator and the only citizen of its island. Its subclass has the methods
-    that clients call on those, under the same names."""
+    that clients call on those, under the same names, and the `handlers` of their requests."""
 
     blocking_methods = frozenset({"watch", "holders", "look"})
     """The methods that get a thread when they are called from the event loop."""
 
     credentials: Credentials = NO_SECRET
     value_stores: ValueStores
+    handlers: Handlers
 
     def __init__(self, citizen_id: str) -> None:
         self.citizen_id = citizen_id
@@ -97,6 +99,10 @@ class IslandServer(ABC):
     @abstractmethod
     def end(self, island: str) -> Exception | None:
         """The error for the calls of this island, once it has ended."""
+
+    def request(self, name: str, fields: dict[str, Any]) -> Any:
+        """Answer a request. This is the method that `REQUEST` names."""
+        return self.handlers.answer(parse_request(name, fields))
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """Call a method from the event loop, in which `done` is called, too."""

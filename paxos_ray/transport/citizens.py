@@ -18,7 +18,7 @@ from typing_extensions import override
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import Backoff, spawn
-from paxos_ray.transport.line_rpc import ECHO, Done, send_echo
+from paxos_ray.transport.line_rpc import Done, send_echo
 from paxos_ray.transport.peer import LinePolicy, Peer, try_connect
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.reports import Introduction
@@ -94,12 +94,7 @@ class _OnDemand(LinePolicy):
         if introduction.line is None:
             self.accepts_lines = False
             return None
-        line = await try_connect(introduction.line)
-        if line is not None and ECHO not in line.methods:
-            line.close()  # an earlier release, with lines for relays only
-            self.accepts_lines = False
-            return None
-        return line
+        return await try_connect(introduction.line)
 
     @override
     async def supervise(self, line: Line) -> None:

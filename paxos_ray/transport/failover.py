@@ -24,6 +24,7 @@ from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import named
 from paxos_ray.wire.errors import RayNotInitialised
+from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import DEPUTY
 
 CHECK_AFTER_S = 0.25
@@ -138,7 +139,7 @@ class Failover:
             if not holds_name(self._island, self.coordinator):
                 return  # it may belong to another island that has the name now
             # Ray looks up an actor's address at its first call, so make one now.
-            deputy.known.remote().future().add_done_callback(lambda known: known.exception())
+            deputy.request(ReportDeputy()).ignore()
             self.deputy, self._deputy_suspected = deputy, False
         except (ValueError, RayError, OSError, RuntimeError):
             pass

@@ -20,12 +20,11 @@ from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.transport.starter import Connect
 from paxos_ray.transport.tasks import RayTasks
 from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.requests import SuperviseHosts
 from paxos_ray.wire.settings import HOST
 
 MAX_KNOWN = 1_024
 """The most hosts that a client remembers. It is not told of those that end."""
-
-_SURVEY_TIMEOUT_S = 1.0
 
 
 # Actors may hold all CPUs, and wait for it. The memory limits the number of its workers instead.
@@ -70,9 +69,9 @@ class RayHosts(RayTasks):
         self._waiting.setdefault(host, []).append((method, arguments, done))
 
     def supervise(self) -> None:
-        """See `Hosts.supervise`, and `Coordinator.survey`."""
-        survey = "survey", (False, _SURVEY_TIMEOUT_S), lambda *_: None
-        shared_loop().call_soon_threadsafe(self._coordinator().ask, *survey)
+        """See `Hosts.supervise`."""
+        ask = self._coordinator().ask
+        shared_loop().call_soon_threadsafe(SuperviseHosts().send, ask, lambda *_: None)
 
     def begin_task(self, function: Callable[..., Any], *args: Any) -> Any:
         """See `Hosts.begin_task`."""

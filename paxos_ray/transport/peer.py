@@ -13,14 +13,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import ray
 from ray.exceptions import RayError
+from typing_extensions import override
 
 from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.lines.line import Line, connect
@@ -28,20 +29,25 @@ from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport import ray_client, ray_shutdown
 from paxos_ray.transport.line_rpc import Done, call_by_line
 from paxos_ray.transport.ray_calls import call_ray
-from paxos_ray.transport.rpc import credentials_for, pack, translate_error
+from paxos_ray.transport.rpc import ANSWER, credentials_for, pack, pack_request, translate_error
+from paxos_ray.wire import legacy_requests
 from paxos_ray.wire.codec import unseal, version_of
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.reports import LineAddress
+from paxos_ray.wire.requests import REQUEST, Request, parse_request, unknown_request_error
 from paxos_ray.wire.signing import Credentials
 
 CONNECT_TIMEOUT_S = 2.0
 """How long it may take to open a line."""
 
+A = TypeVar("A")
+
 
 class Peer:
     """An actor with signed methods, see `rpc`. `peer.method.remote(…)` calls it by Ray, from any
-    thread, and returns a `PendingCall`. In an event loop, `ask` and `submit` prefer its line."""
+    thread, and returns a `PendingCall`. In an event loop, `ask` and `submit` prefer its line.
+    `request` sends a request, always by Ray."""
 
     def __init__(self, actor: Any, credentials: Credentials) -> None:
         self.actor = actor
@@ -50,6 +56,8 @@ class Peer:
         """The highest version of messages that both sides know, as far as this side knows."""
         self.line: Line | None = None
         """The open line, if any: see `keep_line`."""
+        self.lacks_requests = False
+        """Whether the actor has answered as a release without requests does."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
@@ -63,6 +71,10 @@ class Peer:
         """Call a method by Ray. Raises `RayNotInitialised`."""
         signed = pack(self.credentials, method, arguments, self.version)
         return PendingCall(call_ray(remote, signed), self, method)
+
+    def request(self, request: Request[A]) -> PendingRequest[A]:
+        """Send a request, from any thread. Raises `RayNotInitialised`."""
+        return PendingRequest(self, request)
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """Call a method as `submit` does, but with Ray's errors translated into those of
@@ -83,6 +95,8 @@ class Peer:
             spawn(forward_outcome(self._by_ray(method, arguments), done))
 
     async def _by_ray(self, method: str, arguments: tuple[Any, ...]) -> Any:
+        if method == REQUEST:
+            return await self.request(parse_request(*arguments))
         if method != "receive":
             return await getattr(self, method).remote(*arguments)
         # One citizen's request goes to another as it is.
@@ -197,6 +211,109 @@ class PendingCall:
         result = unseal(sealed)
         peer.version = max(peer.version, version_of(sealed))
         return result
+
+
+class UnsignedCall(PendingCall):
+    """A call whose answer is not signed. The caller checks what it contains or refers to."""
+
+    __slots__ = ()
+
+    @override
+    def read(self, signed: object) -> Any:
+        return signed
+
+
+class _CallForReferences(PendingCall):
+    """A call of an entry whose answer is not sealed, unless the actor has ignored the request."""
+
+    __slots__ = ()
+
+    @override
+    def read(self, signed: object) -> Any:
+        return super().read(signed) if isinstance(signed, bytes) else signed
+
+
+class PendingRequest(Generic[A]):
+    """A request in progress, which can be awaited or waited for as a `PendingCall`. Also raises
+    `UpgradeNeeded` if the actor does not know it.
+
+    The first request to an actor of an older release takes two calls, each with the full time
+    limit. The second one is made by the caller that waits, see `wire.legacy_requests`."""
+
+    def __init__(self, peer: Peer, request: Request[A]) -> None:
+        self._peer = peer
+        self._request = request
+        self._old_call = legacy_requests.old_call(request) if peer.lacks_requests else None
+        self._call = self._send()
+
+    def __await__(self) -> Generator[Any, None, A]:
+        with self._forgetting_release_on_error():
+            result = yield from self._call.__await__()
+            if self._send_again_if_ignored(result):
+                result = yield from self._call.__await__()
+        return self._answer_in(result)
+
+    def get(self, timeout: float | None = None) -> A:
+        """See `PendingCall.get`."""
+        return self._wait(lambda call: call.get(timeout))
+
+    def wait(self, timeout_s: float | None = None) -> A:
+        """See `PendingCall.wait`."""
+        return self._wait(lambda call: call.wait(timeout_s))
+
+    def ignore(self) -> None:
+        """Say that nobody will wait for the answer. Otherwise Ray would log an error in it."""
+        self._call.future().add_done_callback(lambda outcome: outcome.exception())
+
+    def _wait(self, result_of: Callable[[PendingCall], Any]) -> A:
+        with self._forgetting_release_on_error():
+            result = result_of(self._call)
+            if self._send_again_if_ignored(result):
+                result = result_of(self._call)
+        return self._answer_in(result)
+
+    def _send(self) -> PendingCall:
+        peer, request = self._peer, self._request
+        if self._old_call is None:
+            method = request.entry
+            signed = pack_request(peer.credentials, request, peer.version)
+            call_type = _CallForReferences if request.has_references else PendingCall
+        else:
+            method, arguments = self._old_call
+            signed = pack(peer.credentials, method, arguments, peer.version)
+            call_type = UnsignedCall if request.has_references else PendingCall
+        return call_type(call_ray(getattr(peer, method).unsigned, signed), peer, method)
+
+    def _send_again_if_ignored(self, result: Any) -> bool:
+        """Make the old call, if this is the result of an entry that has not seen the request."""
+        if self._old_call is not None:
+            return False
+        self._peer.lacks_requests = not isinstance(result, dict)
+        if isinstance(result, dict):
+            return False
+        self._old_call = legacy_requests.old_call(self._request)
+        if self._old_call is None:
+            name, fields = self._request.plain()
+            raise unknown_request_error(f"{name}({', '.join(fields)})")
+        self._call = self._send()
+        return True
+
+    def _answer_in(self, result: Any) -> A:
+        answer: A
+        if self._old_call is None:
+            answer = result[ANSWER]
+        else:
+            answer = legacy_requests.answer_from(self._request, result)
+        return answer
+
+    @contextlib.contextmanager
+    def _forgetting_release_on_error(self) -> Iterator[None]:
+        """A failure may be a restart with a later release, so the next request finds out anew."""
+        try:
+            yield
+        except Exception:
+            self._peer.lacks_requests = False
+            raise
 
 
 async def forward_outcome(reference: Awaitable[Any], done: Done) -> None:

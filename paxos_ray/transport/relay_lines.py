@@ -16,13 +16,14 @@ from typing_extensions import override
 
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.lines.line import Line
-from paxos_ray.retry import Backoff
+from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.line_rpc import send_echo
-from paxos_ray.transport.peer import LinePolicy, Peer, try_connect
+from paxos_ray.transport.peer import LinePolicy, Peer, forward_outcome, try_connect
 from paxos_ray.transport.probes import RelayNodeProbe
 from paxos_ray.transport.rpc import translate_error
-from paxos_ray.wire.reports import DeputyReport, LineAddress, Progress
+from paxos_ray.wire.reports import DeputyReport, Progress
+from paxos_ray.wire.requests import ReportDeputy
 
 CHECK_AFTER_S = 0.5
 """A line is checked after this time without an answer, and then at this interval."""
@@ -40,10 +41,17 @@ MAX_RECONNECT_DELAY_S = 30.0
 MAX_RESTART_DELAY_S = 0.3
 """The longest back-off once there has been a line: a lost coordinator is back in a second."""
 
-_COORDINATOR_REPORT, _DEPUTY_REPORT = "progress", "known"
-"""The methods whose results have the address of a relay's lines. Earlier releases have these, too,
-without an address. A method for this alone would be missing there, and Ray ends an actor that is
-called by a method that it lacks."""
+_AskReport = Callable[[Peer], Awaitable[Progress | DeputyReport]]
+"""Asks a relay, by Ray, for the report that has the address of its lines."""
+
+
+async def _coordinator_report(coordinator: Peer) -> Progress:
+    progress: Progress = await coordinator.progress.remote()
+    return progress
+
+
+async def _deputy_report(deputy: Peer) -> DeputyReport:
+    return await deputy.request(ReportDeputy())
 
 
 class RelayLines:
@@ -87,7 +95,7 @@ class RelayLines:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             try:
-                policy = _ToRelay(self, coordinator, _COORDINATOR_REPORT, backoff, on_closed)
+                policy = _ToRelay(self, coordinator, _coordinator_report, backoff, on_closed)
                 await coordinator.keep_line(policy)
             except ProcessEnded:
                 ended = coordinator
@@ -104,7 +112,7 @@ class RelayLines:
                 await asyncio.sleep(POLL_INTERVAL_S)
                 continue
             try:
-                await deputy.keep_line(_ToRelay(self, deputy, _DEPUTY_REPORT, backoff, on_closed))
+                await deputy.keep_line(_ToRelay(self, deputy, _deputy_report, backoff, on_closed))
             except ProcessEnded:
                 self._failover().on_deputy_ended(deputy)
                 await asyncio.sleep(backoff.next_s())
@@ -121,12 +129,12 @@ class RelayLines:
         at_coordinator = failover.relay is failover.coordinator
         if silent_s >= CHECK_AFTER_S and time.monotonic() - self._checked_at >= CHECK_AFTER_S:
             self._checked_at = time.monotonic()
-            _check_line(failover.relay, _COORDINATOR_REPORT if at_coordinator else _DEPUTY_REPORT)
+            _check_line(failover.relay, _coordinator_report if at_coordinator else _deputy_report)
         if at_coordinator and failover.deputy is not None:
             self.node_probe.check(failover.coordinator.line, failover.deputy.line)
 
 
-def _check_line(relay: Peer, report_method: str) -> None:
+def _check_line(relay: Peer, ask_report: _AskReport) -> None:
     """Close the line if nothing gets through, though Ray's calls do; or if it leads to another
     process than these: when Ray has lost a coordinator, it starts another one, though the first may
     go on."""
@@ -143,7 +151,7 @@ def _check_line(relay: Peer, report_method: str) -> None:
         if error is None:
             asyncio.get_running_loop().call_later(ECHO_GRACE_S, close_if_broken, report)
 
-    relay.ask(report_method, (), done)
+    spawn(forward_outcome(ask_report(relay), done))
 
 
 @dataclass
@@ -153,7 +161,7 @@ class _ToRelay(LinePolicy):
 
     lines: RelayLines
     relay: Peer
-    report_method: str
+    ask_report: _AskReport
     backoff: Backoff
     after_close: Callable[[Line], Awaitable[None]]
 
@@ -164,13 +172,12 @@ class _ToRelay(LinePolicy):
     @override
     async def connect(self) -> Line | None:
         try:
-            report = await getattr(self.relay, self.report_method).remote()
+            report = await self.ask_report(self.relay)
         except Exception as error:  # noqa: BLE001 - calls go by Ray then
             if isinstance(translated := translate_error(error), ProcessEnded):
                 raise translated from None
             return None
-        address: LineAddress | None = getattr(report, "line", None)
-        return None if address is None else await try_connect(address)
+        return None if report.line is None else await try_connect(report.line)
 
     @override
     async def supervise(self, line: Line) -> None:

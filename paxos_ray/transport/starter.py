@@ -19,9 +19,10 @@ from paxos_ray.client.tracing import untraced
 from paxos_ray.machines.errors import UnknownObject, WrongKind
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.transport.ray_calls import as_remote, call_ray, names, normal_priority
-from paxos_ray.transport.rpc import signed_methods
+from paxos_ray.transport.rpc import serve_async, signed_methods
 from paxos_ray.wire.environments import Origin, layered
 from paxos_ray.wire.errors import IslandReplaced, IslandShutDown
+from paxos_ray.wire.requests import STARTER_ENTRY, Handlers, ReadOrigin
 from paxos_ray.wire.settings import STARTER
 from paxos_ray.wire.signing import Credentials
 
@@ -59,13 +60,14 @@ class Starter:
         origin: Origin,
     ) -> None:
         self._island, self._credentials, self._name, self._id = island, credentials, name, id
-        self._connect, self._origin = connect, origin
+        self._connect = connect
+        self._requests = Handlers(ReadOrigin.handler(lambda _: origin))
         self._grace = Deadline(GRACE_S)
         spawn(self._end_when_unused())
 
-    async def origin(self) -> Origin:
-        """The environments from which the starter's own was made."""
-        return self._origin
+    async def origin(self, *arguments: Any) -> Any:
+        """The entry for requests, see `wire.requests`."""
+        return await serve_async(self._requests, STARTER_ENTRY, arguments)
 
     async def create(
         self, cls: type, options: Mapping[str, Any], arguments: tuple[Any, ...]

@@ -23,6 +23,7 @@ from paxos_ray.storage.kept_log import BATCH_BYTES, KeptLog
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import EMBARK, WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity
+from paxos_ray.wire.requests import ReadKeptLog
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.support.clocks import time_with
 from tests.support.soon import attempts, until
@@ -68,9 +69,9 @@ class Pair:
     def write(self, *bodies: bytes) -> None:
         self.a.turn(OWNER, 0, seal([RelayedCall(1, WRITE, body) for body in bodies]), False)
 
-    def read(self, *arguments: Any) -> Any:
+    def read(self, request: ReadKeptLog) -> Any:
         self.before_read()
-        return SimpleNamespace(wait=lambda _: self.a.committed(*arguments))
+        return SimpleNamespace(wait=lambda _: self.a._requests.answer(request))
 
     def send_gap(self) -> Any:
         """Returns the reply, when the attempt that the request has begun is over."""
@@ -96,14 +97,14 @@ def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pair:
     monkeypatch.setattr(persistence.Disk, "is_due", False)
     monkeypatch.setattr(KeptLog, "set_limit", lambda kept, _: setattr(kept, "limit", 1 << 30))
     pair = Pair(tmp_path)
-    donor = SimpleNamespace(committed=SimpleNamespace(remote=pair.read))
+    donor = SimpleNamespace(request=pair.read)
     monkeypatch.setattr("paxos_ray.transport.ray_calls.named", lambda *_: None)
     monkeypatch.setattr("paxos_ray.transport.peer.Peer", lambda *_: donor)
     return pair
 
 
 def fail() -> None:
-    raise CallFailed("committed() takes 2 positional arguments but 3 were given")
+    raise CallFailed("its kept log cannot be read")
 
 
 def test_it_keeps_its_state_and_reports_its_progress(pair: Pair) -> None:
@@ -140,7 +141,6 @@ def test_a_restart_loses_no_progress(pair: Pair) -> None:
 
 
 def test_it_gives_up_its_state_if_no_donor_has_the_entries(pair: Pair) -> None:
-    """The donor runs an earlier release."""
     pair.before_read = fail
     assert [pair.send_gap() for _ in range(MAX_ATTEMPTS)] == [CATCHING_UP] * MAX_ATTEMPTS
     assert pair.b.testify(None).stateful

@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 import ray
 
-from paxos_ray.citizen import legacy_methods
 from paxos_ray.citizen.citizen import ABANDONED_AFTER_MS
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.snapshots import sender
@@ -79,7 +78,7 @@ def request_to(newcomer: CitizenEndpoints, id: str = "b") -> tuple[CitizenEndpoi
 
 
 def state_of(citizen: CitizenEndpoints) -> Any:
-    report = citizen.portray(digest=True)
+    report = citizen.portray(True)
     measured = "memory_bytes", "free_memory_bytes", "state_bytes", "object_bytes"
     return report._replace(role="", **dict.fromkeys(measured))
 
@@ -145,7 +144,6 @@ def test_replies_to_an_unknown_pulse_are_ignored() -> None:
     before = state_of(leader)
     forged = {"b": seal("received")}
     turn(leader.sent(OWNER, "no such key", 0, forged))
-    turn(legacy_methods.settle(leader.citizen, seal((OWNER, "no such key", None, (), 0)), b"junk"))
     assert state_of(leader) == before
     assert isinstance(unseal(newcomer.receive(request)), Received)
 
@@ -201,7 +199,7 @@ def test_the_log_is_readable_from_an_installed_snapshot_on() -> None:
     newcomer.receive(request)
     turn(newcomer.restore(OWNER, 0, fetched(leader, leader.freeze())))
     await_loaded(newcomer)
-    for position in (NOTHING, newcomer.portray(digest=False).applied):
+    for position in (NOTHING, newcomer.portray(False).applied):
         extract = LogExtract(*unseal(newcomer.extract(position, 10, 1 << 20)))
         whole = LogExtract(*unseal(leader.extract(extract.earliest, 10, 1 << 20)))
         assert extract.verdict == ("gone" if position < extract.earliest else "held")
@@ -211,7 +209,8 @@ def test_the_log_is_readable_from_an_installed_snapshot_on() -> None:
 def test_results_go_to_the_coordinator_that_asked() -> None:
     leader = citizen("leader", founder=True)
     calls = seal([RelayedCall(1, WRITE, encode_open(1000))])
-    legacy_methods.give(leader.citizen, seal(("one", "key", calls, ("b",), 0)))
+    with leader.citizen.state.lock:  # as in a turn that ends before the write is committed
+        leader.citizen._input("one", calls)
     assert turn(leader.turn("another", 0)).results == ()
     assert [result.status for result in turn(leader.turn("one", 0)).results] == ["done"]
 
@@ -305,7 +304,7 @@ def test_a_citizen_answers_while_it_installs_a_large_snapshot(
     leader = leader_of(newcomer)
     with ThreadPoolExecutor() as threads:
         try:
-            references = fetched(leader, leader.freeze(in_pieces=True))
+            references = fetched(leader, leader.freeze())
             restoring = threads.submit(newcomer.restore, OWNER, 0, references)
             assert turn(restoring.result(SOON_S)).donor is None, "it is being given the state"
             assert newcomer.loading().doing
@@ -328,11 +327,10 @@ def test_requests_soon_after_each_other_share_a_snapshot() -> None:
     """The second request also gets the entries that were written since the first."""
     newcomer = citizen("b")
     leader = leader_of(newcomer)
-    first = leader.freeze(in_pieces=True)
+    first = leader.freeze()
     turn(leader.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(1000))])))
     carry(leader, newcomer)
-    second = leader.freeze(in_pieces=True)
-    assert leader.freeze() != second, "an older release gets one of its own"
+    second = leader.freeze()
     references = [fetched(leader, number) for number in (first, second)]
     assert ray.get(references[0][:-1]) == ray.get(references[1][:-1]), "with the same random id"
     turn(newcomer.restore(OWNER, 0, references[1]))
@@ -342,13 +340,13 @@ def test_requests_soon_after_each_other_share_a_snapshot() -> None:
 
 def test_a_snapshot_is_not_shared_if_later_entries_are_gone() -> None:
     leader = citizen("leader", founder=True)
-    first = leader.freeze(in_pieces=True)
+    first = leader.freeze()
     leader.citizen.state.applied_log.tail.restart(Position(9, 9))
-    second = leader.freeze(in_pieces=True)
+    second = leader.freeze()
     assert fetched(leader, first), "the first request needs no later entries"
     with pytest.raises(LookupError):
         fetched(leader, second)
-    assert fetched(leader, leader.freeze(in_pieces=True))
+    assert fetched(leader, leader.freeze())
 
 
 def test_a_snapshot_that_nobody_fetches_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -180,7 +180,7 @@ def test_only_a_stored_citizen_drops_its_outdated_state_for_a_snapshot(
     assert citizen.large_values.note_references() == {"group": "actors"}
     if stored:
         with pytest.raises(LookupError, match="no state to send"):  # or a backup would be empty
-            endpoints.freeze(True, True)
+            endpoints.freeze(True)
 
 
 @pytest.mark.usefixtures("cluster")

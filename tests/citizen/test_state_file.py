@@ -380,13 +380,13 @@ def test_a_backup_waits_for_an_erasure_and_its_donor_does_not(founder, caplog, h
     def ask(question):
         if len(answers) == 3:
             slow_disk.close()
-        answers.append(founder.endpoints.freeze(True, True, True, question))
+        answers.append(founder.endpoints._requests.answer(question))
         erase()  # the backup does not wait for later ones
         return answers[-1]
 
     with ExitStack() as slow_disk:
         slow_disk.enter_context(disk.checkpoint_lock)
         await_erasures(ask)
-    assert set(answers) - {()} == {(first.government, first.entry, has_room)}
+    assert set(answers) - {None} == {(first.government, first.entry, has_room)}
     assert (disk.checkpoint >= first) == has_room
     assert ("rows of erased actors" in caplog.text) != has_room

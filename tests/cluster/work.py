@@ -18,6 +18,7 @@ import paxos_ray
 from paxos_ray import IslandStatus, StoredIsland
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import actor_id
+from paxos_ray.wire.requests import ReportDeputy
 from tests.island.load import Load
 from tests.support import soon
 from tests.support.soon import SOON_S, is_whole, until
@@ -138,7 +139,9 @@ def await_deputy(name: str) -> None:
 
     def knows_all() -> bool:
         deputy = link.failover.deputy
-        return deputy is not None and ids <= set(deputy.known.remote().get(SOON_S).citizens)
+        return deputy is not None and ids <= set(
+            deputy.request(ReportDeputy()).get(SOON_S).citizens
+        )
 
     until(knows_all)
 

@@ -91,10 +91,9 @@ def test_a_citizen_that_hangs_is_called_once() -> None:
     asyncio.run(play())
 
 
-@pytest.mark.parametrize("answer", [("here", set()), "here"], ids=["present", "0.12"])
 @pytest.mark.parametrize(("others", "ended"), [(["there"], True), ([], False)])
 def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
-    others: list[str], ended: bool, answer: object, monkeypatch: pytest.MonkeyPatch
+    others: list[str], ended: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     killed: list[Any] = []
     monkeypatch.setattr("ray.kill", killed.append)
@@ -106,7 +105,7 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
             if killed:
                 raise ActorDiedError
             informed.set()
-            return answer
+            return "here", set()
 
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
         membership = Membership(router, TargetSize(1, 3))

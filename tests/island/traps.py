@@ -105,6 +105,7 @@ def patch_workers() -> None:
     _add_work(PendingCheckpoint, "_write_with_rows", kind_of_checkpoint)
     _add_work(SnapshotInstaller, "_install", lambda *_: "receiver")
     _add_work(SnapshotTransfer, "next_part", lambda *_: "donor")
+    _add_work(SnapshotTransfer, "read_pages", lambda *_: "donor")
     _add_point(disk.Disk, "add_label", "after the head")
     _add_point(state_file.SqliteTransaction, "put_numbered", "amid the rows")
     _add_point(state_file.SqliteTransaction, "build_index", "after the index")

@@ -32,8 +32,12 @@ class Relay(Peer):
         self.address: LineAddress | None = None
         self.asked: list[str] = []
         self.echoes = True
+        self.progress = SimpleNamespace(remote=lambda: self._report("progress"))
 
-    async def _by_ray(self, method: str, arguments: tuple[Any, ...]) -> DeputyReport:
+    def request(self, request: Any) -> Any:
+        return self._report(type(request).__name__)
+
+    async def _report(self, method: str) -> DeputyReport:
         await until_async(lambda: not (self.echoes and self.line and self.line.busy))
         self.asked.append(method)
         return DeputyReport((), self.address)
@@ -68,7 +72,7 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         limit_s = 2 * relay_lines.ECHO_GRACE_S if fault == "none" else SOON_S
         await asyncio.wait((line.closed,), timeout=limit_s)
         assert line.closed.done() == (fault != "none")
-        assert relay.asked == ["progress" if to == "coordinator" else "known"]
+        assert relay.asked == ["progress" if to == "coordinator" else "ReportDeputy"]
         server.close()
         await until_async(lambda: line.closed.done() and not server.lines)
 
@@ -81,7 +85,10 @@ class ServingRelay(Peer):
     def __init__(self) -> None:
         super().__init__(SimpleNamespace(), NO_SECRET)
         self.ended = False
-        self.progress = self.known = SimpleNamespace(remote=self._report)
+        self.progress = SimpleNamespace(remote=self._report)
+
+    def request(self, request: Any) -> Any:
+        return self._report()
 
     async def start(self) -> ServingRelay:
         self.server = LineServer(line_methods(NO_SECRET, {}))

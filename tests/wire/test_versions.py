@@ -29,9 +29,10 @@ from paxos_ray.core import Entry, messages
 from paxos_ray.core.government import Citizen, Government
 from paxos_ray.core.messages import Denied, Lacks, Register
 from paxos_ray.core.position import Ballot
-from paxos_ray.wire import codec, fields
+from paxos_ray.wire import codec, fields, requests
 from paxos_ray.wire import messages as wire
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal, write_version
+from paxos_ray.wire.environments import Environment, Origin
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.messages import (
@@ -160,7 +161,7 @@ INSIDE = (*vars(wire).values(), LogExtract, messages.Reply, *REQUESTS)
 """Messages that are sent as bytes, so that the type hints of the actors' methods do not name
 them."""
 
-AS_THEY_ARE = {Position, Ballot, Entry}
+AS_THEY_ARE = {Position, Ballot, Entry, Origin, Environment}
 FITTED = {Pace, LogExtract, EventRequest}
 """Messages that are sent as tuples. The reader adapts them to the fields that it knows."""
 
@@ -187,6 +188,9 @@ def test_all_messages_can_get_more_fields() -> None:
     found: set[type] = set()
     for each in INSIDE:
         travelling(each, found)
+    for request in requests.CLASSES.values():
+        for hint in (*request.__orig_bases__, *get_type_hints(request).values()):
+            travelling(hint, found)
     for actor in ACTORS:
         for name, method in inspect.getmembers(actor, inspect.isfunction):
             if name == "__init__" or not name.startswith("_"):

@@ -1,8 +1,8 @@
 """Lets a backup wait until its donor's state file has lost the rows of erased actors.
 
 Otherwise the backup would copy those rows, followed by their removal. It is the reader that waits,
-since a citizen answers Ray's calls one at a time. The question travels in place of a
-`CopyPosition`, as a request for pages does. It is for citizens that know `Feature.ERASURE`.
+since a citizen answers Ray's calls one at a time. Only citizens that know `Feature.ERASURE` take
+the request.
 """
 
 from __future__ import annotations
@@ -16,11 +16,10 @@ from paxos_ray.citizen.snapshots.rows import STALL_S
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.state_copy import CopyPosition
+from paxos_ray.wire.requests import WriteErasure
 
 log = logging.getLogger("paxos_ray")
 
-_SOURCE: Final = b"\x00erasures 1\x00"
 _POLL_INTERVAL_S: Final = 0.05
 
 
@@ -33,17 +32,11 @@ class UnwrittenErasure(NamedTuple):
     has_room: bool
 
 
-def awaited_erasure_in(position: CopyPosition) -> Position | None:
-    """The erasure that was asked about in place of this position, if any. `NOTHING` stands for the
-    latest."""
-    return Position(position.began, position.last) if position.source == _SOURCE else None
-
-
-def await_erasures(ask: Callable[[tuple[Any, ...]], tuple[Any, ...]]) -> None:
-    """Wait for the erasures so far, but not for later ones. `ask` calls the donor's `next_part`."""
+def await_erasures(ask: Callable[[WriteErasure], tuple[Any, ...] | None]) -> None:
+    """Wait for the erasures so far, but not for later ones. `ask` returns the donor's answer."""
     deadline = Deadline(STALL_S)
-    answer = ask((_SOURCE, NOTHING.government, NOTHING.entry))
-    while answer:
+    answer = ask(WriteErasure(awaited=NOTHING))
+    while answer is not None:
         erasure = UnwrittenErasure(*answer)
         if deadline.expired or not erasure.has_room:
             why = "is not done in time" if erasure.has_room else "lacks space on its disk"
@@ -54,4 +47,4 @@ def await_erasures(ask: Callable[[tuple[Any, ...]], tuple[Any, ...]]) -> None:
             )
             return
         time.sleep(_POLL_INTERVAL_S)
-        answer = ask((_SOURCE, erasure.government, erasure.entry))
+        answer = ask(WriteErasure(awaited=Position(erasure.government, erasure.entry)))

@@ -1,8 +1,4 @@
-"""Fetches the pages of a donor's state file. `rows` then fetches what has changed since.
-
-A request for pages travels as the source of a `CopyPosition`. A donor of release 0.13 takes that
-for another file, and answers with its first rows, which count as a refusal.
-"""
+"""Fetches the pages of a donor's state file. `rows` then fetches what has changed since."""
 
 from __future__ import annotations
 
@@ -11,23 +7,14 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.citizen.snapshots import rows
-from paxos_ray.machines.values.plain_pickle import dumps, loads
 from paxos_ray.storage.page_copy import PageDraft
 from paxos_ray.storage.page_source import PagePart, PageRequest
-from paxos_ray.storage.state_copy import CopyPosition
+from paxos_ray.wire.requests import ReadPages
 
 if TYPE_CHECKING:
-    from paxos_ray.transport.peer import Peer
+    from paxos_ray.transport.peer import Peer, PendingRequest
 
-_PREFIX: Final = b"\x00pages 1\x00"  # with the version of requests and parts
 _POLL_INTERVAL_S: Final = 0.02
-
-
-def page_request_in(position: CopyPosition) -> PageRequest | None:
-    """The request that was sent in place of this position, if any."""
-    if not position.source.startswith(_PREFIX):
-        return None
-    return PageRequest(*loads(position.source.removeprefix(_PREFIX)))
 
 
 class PageFetcher:
@@ -50,7 +37,7 @@ class PageFetcher:
         next_page = -1
         while not self.is_complete:
             answer = rows.answer_to(call, self._ask, is_patient=self._draft.size_bytes > 0)
-            if len(answer) != len(PagePart._fields):
+            if answer is None:
                 return
             part = PagePart(*answer)
             if part.next_page == next_page and not part.pieces:  # the donor moves its journal
@@ -67,8 +54,8 @@ class PageFetcher:
         if time.monotonic() - self._asked_at >= rows.REMINDER_INTERVAL_S:
             self._ask()
 
-    def _ask(self) -> Any:
+    def _ask(self) -> PendingRequest[tuple[Any, ...] | None]:
         self._before_request()
         self._asked_at = time.monotonic()
-        position = CopyPosition(_PREFIX + dumps(tuple(self._request)))
-        return self._donor.freeze.remote(True, False, True, tuple(position))
+        request = ReadPages(ticket=self._request.ticket, digests=self._request.digests)
+        return self._donor.request(request)

@@ -11,8 +11,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from paxos_ray.citizen import on_ray
 from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.requests import FetchStreamed
 from paxos_ray.wire.settings import CITIZEN
 from paxos_ray.wire.signing import Credentials
 
@@ -78,7 +78,7 @@ def read_stream(
     address: StreamAddress, credentials: Credentials, fetch: Fetch | None = None
 ) -> Iterator[Any]:
     """The pieces of a stream, or references to them. By default they are fetched through Ray.
-    Raises `TimedOut`, and errors of Ray."""
+    Raises `TimedOut`, `CallFailed`."""
     fetch = fetch or _fetch_through_ray(address, credentials)
     count = 0
     while (pieces := fetch(address.key, count)) is not None:
@@ -89,12 +89,11 @@ def read_stream(
 
 
 def _fetch_through_ray(address: StreamAddress, credentials: Credentials) -> Fetch:
+    from paxos_ray.transport.peer import Peer
     from paxos_ray.transport.ray_calls import find_named
-    from paxos_ray.transport.rpc import pack
 
     donor = find_named(CITIZEN + address.donor, address.island)
     if donor is None:
         raise TimedOut(f"{address.donor} has ended before it sent its state")
-    return lambda key, first: on_ray.get(
-        donor.fetch.remote(pack(credentials, "fetch", (key, first))), timeout=IDLE_TIMEOUT_S
-    )
+    peer = Peer(donor, credentials)
+    return lambda key, first: peer.request(FetchStreamed(key=key, first=first)).get(IDLE_TIMEOUT_S)

@@ -21,7 +21,8 @@ from paxos_ray.transport.environments import cause_of, own_environment
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.starter import create_actor
-from paxos_ray.wire.environments import Environment, Origin, without_values
+from paxos_ray.wire.environments import Environment, without_values
+from paxos_ray.wire.requests import ReadOrigin
 from paxos_ray.wire.settings import STARTER
 
 log = logging.getLogger("paxos_ray")
@@ -98,7 +99,7 @@ class HostEnvironments:
         limit_s = self._timeouts_s.get(name, STARTER_TIMEOUT_S)
         try:
             async with asyncio.timeout(limit_s):
-                origin: Origin = await starter.origin.remote()
+                origin = await starter.request(ReadOrigin())
                 self._variables[name] = origin.environment.runtime_env.get("env_vars", {})
                 handle: bytes = await starter.create.remote(HostActor, options, arguments)
         except TimeoutError:

@@ -375,10 +375,9 @@ class HostSupervisor:
         """The loss of a node can end all starting hosts of a group at once, but hardly thrice."""
         return 2 * sum(not host.outdated for host in self._groups[name].hosts) + 1
 
-    def _note_answer(self, id: str, activity: Fields | None) -> None:
+    def _note_answer(self, id: str, activity: Fields) -> None:
         self._answered_at[id] = time.monotonic()
-        if activity is not None:  # hosts before release 0.8 have none
-            self.activity[id] = activity
+        self.activity[id] = activity
 
     async def _make_room(self, name: str, id: str, actor: Any) -> None:
         """Let an outdated host leave, if the new host `id` waits for its resources."""
@@ -423,7 +422,7 @@ class HostSupervisor:
         return await self._ask(query_of(name, Store.deployment, FIELDS))
 
     async def _flush_and_kill(self, id: str) -> None:
-        with contextlib.suppress(Exception):  # it is gone or slow, or of a release before 0.13
+        with contextlib.suppress(Exception):  # it is gone or slow
             actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
             with contextlib.closing(HostPeer(actor, self._router.credentials)) as peer:
                 await asyncio.wait_for(peer.flush.remote(), LINGER_S)
@@ -442,13 +441,13 @@ class HostSupervisor:
 
 
 async def _check(
-    peer: HostPeer, introduction: HostIntroduction, on_answer: Callable[[Fields | None], None]
+    peer: HostPeer, introduction: HostIntroduction, on_answer: Callable[[Fields], None]
 ) -> str:
     """Ping a host. If that fails or is late, probe its process. Returns how its loss was noticed;
     empty if it lives. `on_answer` also gets an answer that comes later."""
     outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
 
-    def done(activity: Fields | None, error: Exception | None) -> None:
+    def done(activity: Fields, error: Exception | None) -> None:
         outcome.set_result(error)
         if error is None:
             on_answer(activity)

@@ -12,7 +12,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Iterable
-from itertools import chain, zip_longest
+from itertools import chain
 
 from ray.exceptions import RayTaskError
 
@@ -24,7 +24,6 @@ from paxos_ray.coordinator.maintenance.lost_values import (
 )
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.machines.level import Feature
 from paxos_ray.transport.peer import PendingCall
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content
@@ -102,8 +101,6 @@ class LargeValueRepair:
         members = [m for m in router.members.values() if m.able and router.has(m)]
         if government is None or not all(m.introduction for m in members):
             return False
-        level = Feature.LARGE_VALUES
-        members = [m for m in members if m.introduction and m.introduction.level >= level]
         limit = MAX_NAMED + len(self._lost)
         answers = await asyncio.gather(*(self._lacking(member, limit) for member in members))
         reports = {m: answer for m, answer in zip(members, answers, strict=True) if answer}
@@ -134,8 +131,8 @@ class LargeValueRepair:
         answer = await self._router.citizens.attempt(member, call, _ANSWER_TIMEOUT_S)
         if answer is None:
             return None
-        pairs = zip_longest(answer[1], answer[2] if len(answer) > 2 else (), fillvalue=())
-        return answer[0], {Content(*content): keys for content, keys in pairs}
+        count, contents, keys = answer
+        return count, {Content(*fields): each for fields, each in zip(contents, keys, strict=True)}
 
     async def _find_lost(self, lacking: list[Lacking], members: list[Member]) -> None:
         """Note the values that none of these citizens has, given those that each voter lacks."""

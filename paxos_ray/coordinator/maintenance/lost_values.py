@@ -14,7 +14,7 @@ MAX_NAMED = 100
 _KEYS_IN_STATUS = 10
 
 Lacking = dict[Content, Sequence[str]]
-"""Values, each with its keys in `REFERENCES_MAP`. Citizens of earlier releases name no keys."""
+"""Values, each with its keys in `REFERENCES_MAP`."""
 
 
 def record_lost(events: EventRecorder, lost: Lacking) -> None:

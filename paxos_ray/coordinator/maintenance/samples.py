@@ -146,8 +146,8 @@ class SampleHistory:
 
 
 def _continues(before: CitizenReport, after: CitizenReport) -> bool:
-    """Whether a citizen has counted between two reports. Those of release 0.6.0 do not count, and
-    the count begins again after a restart or a snapshot."""
+    """Whether a citizen has counted between two reports. The count begins again after a restart or
+    a snapshot."""
     if before.writes is None or after.writes is None:
         return False
     return before.pid == after.pid and before.writes <= after.writes

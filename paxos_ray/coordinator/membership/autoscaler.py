@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.wire.requests import CountReads
 from paxos_ray.wire.settings import Autoscale
 
 log = logging.getLogger("paxos_ray")
@@ -56,7 +57,8 @@ class Autoscaler:
         if self._decisions is None or self._decisions.autoscale != rules:
             self._decisions, self._meter = ScalingRules(rules, now), RateMeter()
         members = [m for m in self._router.members.values() if m.able and m.listed]
-        calls = [self._router.citizens.attempt(m, m.citizen.answered.remote()) for m in members]
+        citizen_calls = self._router.citizens
+        calls = [citizen_calls.attempt(m, m.citizen.request(CountReads())) for m in members]
         counts = await asyncio.gather(*calls)
         answered = {m.id: n for m, n in zip(members, counts, strict=True) if n is not None}
         now = asyncio.get_running_loop().time()

@@ -52,7 +52,7 @@ def room_on(nodes: Iterable[str], directory: str) -> dict[str, int]:
     done, _ = wait(tasks.values(), ANSWER_TIMEOUT_S)
     room = {}
     for node, task in tasks.items():
-        with suppress(RayError):  # the node is lost, or its release lacks the function
+        with suppress(RayError):  # the node is lost
             if task in done:
                 room[node] = max(0, task.result())
     return room

@@ -51,8 +51,7 @@ def find_successor(router: Router, membership: Membership) -> Member | None:
     government, leader, here = router.government, router.leader, membership.nodes.here
     if government is None or leader is None or leader.node == here or not membership.shaped:
         return None
-    introduction = leader.introduction
-    if introduction is None or not introduction.hands_over or not membership.nodes.confirmed:
+    if leader.introduction is None or not membership.nodes.confirmed:
         return None
     members = [router.members[id] for id in (*government.parliament, *government.constituents)]
     if not all(member.able for member in members) or here in membership.nodes.slow():

@@ -249,7 +249,7 @@ class Membership:
         successor = next((id for id in alive if id not in leaving), None)
         if leader is None or leader.id not in leaving or successor is None:
             return False
-        if not government.minority or not (leader.introduction and leader.introduction.hands_over):
+        if not government.minority or leader.introduction is None:
             return False
         await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
         router.schedule(leader, 0.0)

@@ -77,8 +77,7 @@ class RelayPlacement:
         self, deputy: Peer, node: str | None = None, clients: Collection[str] = ()
     ) -> bool:
         """Note the node that the deputy has named, and the addresses of its clients; no node if it
-        has not answered, or is of a release that does not say. Returns whether it should be
-        replaced."""
+        has not answered. Returns whether it should be replaced."""
         nodes = self._nodes
         should_leave = node is not None and nodes.should_leave(
             node, self._needs, self._for_deputy()

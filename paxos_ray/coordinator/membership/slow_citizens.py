@@ -204,7 +204,7 @@ class SlowCitizens:
             router.narrator.handover = government.majority[1], why
             for id in seated:
                 router.failure_handler.bypass(router.members[id], BYPASS_S)
-        elif leader.introduction is not None and leader.introduction.hands_over:
+        elif leader.introduction is not None:
             router.narrator.handover = successor, why
             await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
             router.schedule(leader, 0.0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any
+from typing import Any, TypeVar
 
 from paxos_ray.coordinator.relaying.discovery import Discovery
 from paxos_ray.coordinator.relaying.members import (
@@ -18,6 +18,8 @@ from paxos_ray.coordinator.relaying.members import (
 from paxos_ray.core.patience import Patience
 from paxos_ray.retry import spawn
 from paxos_ray.transport.peer import forward_outcome
+
+T = TypeVar("T")
 
 HUNG_TIMEOUT_S = 0.1
 """The time limit for a request to a hung citizen, in seconds."""
@@ -93,10 +95,10 @@ class CitizenCalls:
     async def call(
         self,
         member: Member,
-        awaitable: Awaitable[Any],
+        awaitable: Awaitable[T],
         limit_s: float | None = None,
         owed: bool = True,
-    ) -> Any:
+    ) -> T:
         """The result of `awaitable`, a call to a citizen, within `limit_s` seconds. Raises
         `CallLost` if there is none. If the citizen is dead, the others are told. If it did not
         answer in time, it counts as hung; not so if the limit is shorter than it promises to keep
@@ -112,7 +114,7 @@ class CitizenCalls:
         answer = PendingAnswer(member, done, self._failures, now, limit_s, owed)
         spawn(forward_outcome(awaitable, answer.answered))
         try:
-            result = await future
+            result: T = await future
         finally:
             answer.drop()
         if result is LOST:
@@ -120,8 +122,8 @@ class CitizenCalls:
         return result
 
     async def attempt(
-        self, member: Member, awaitable: Awaitable[Any], limit_s: float | None = None
-    ) -> Any:
+        self, member: Member, awaitable: Awaitable[T], limit_s: float | None = None
+    ) -> T | None:
         """The result of a call to a citizen; None where `call` would raise `CallLost`. With a
         limit, no answer is owed within that time."""
         try:

@@ -23,6 +23,7 @@ from paxos_ray.wire.events import (
     from_rows,
     to_rows,
 )
+from paxos_ray.wire.requests import ExchangeEvents
 from paxos_ray.wire.settings import Settings
 
 SHARE_DELAY_S = 0.2
@@ -114,7 +115,7 @@ class EventLog(EventRecorder):
         self._contacts = {
             member: self._contacts.get(member) or _Contact()
             for member in self._members.values()
-            if member.able and member.introduction is not None and member.introduction.release
+            if member.able and member.introduction is not None
         }
         lacking = False
         for number, (member, contact) in enumerate(self._contacts.items()):
@@ -129,9 +130,9 @@ class EventLog(EventRecorder):
         """Exchange events with a citizen. This bypasses `CitizenCalls`, so that it cannot make a
         citizen a suspect."""
         mark, rows = self.known.mark, to_rows(self.known.since(contact.sent))
-        request = rows, None if self.is_deputy else contact.received
+        request = ExchangeEvents(events=rows, since=None if self.is_deputy else contact.received)
         try:
-            news, received = await member.citizen.portray.remote(False, request)
+            news, received = await member.citizen.request(request)
         except (RayError, PaxosError):
             await asyncio.sleep(SHARE_DELAY_S)  # before the next attempt
             return

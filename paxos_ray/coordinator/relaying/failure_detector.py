@@ -331,11 +331,12 @@ def recent_disk_wait_s(member: Member, now: float) -> float:
 
 
 async def _probe_result(reference: Any) -> ProbeResult:
-    """The answer to a probe. Releases up to 0.2.0 return None."""
+    """The answer to a probe, or the error of the call."""
     try:
-        return await reference or 0
+        answer: int = await reference
     except (RayError, NotAdmitted) as error:
         return error
+    return answer
 
 
 async def error_of(reference: Any) -> Exception | None:

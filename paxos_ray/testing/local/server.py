@@ -39,6 +39,7 @@ from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import IslandShutDown, NoQuorum
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.requests import Handlers, ReadLimits
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 
 CITIZEN = "local"
@@ -54,6 +55,7 @@ class LocalServer(IslandServer):
         self._lock = threading.RLock()
         self._grown = threading.Condition(self._lock)
         self._limits = limits
+        self.handlers = Handlers(ReadLimits.handler(lambda _: limits))
         self._session_ms = session_ms
         self._began_ms = time.time_ns() // 1_000_000  # the wall clock at log time 0
         self._log = LocalLog(CITIZEN)

@@ -10,13 +10,13 @@ import pytest
 from paxos_ray import StorageError
 from paxos_ray.citizen import incoming_copy
 from paxos_ray.citizen.snapshots import installer, rows
-from paxos_ray.citizen.snapshots.pages import page_request_in
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.client.interfaces import NoAnswer, ProcessEnded
 from paxos_ray.storage import page_copy, page_source
-from paxos_ray.storage.page_source import PAGE_BYTES, PagePart
+from paxos_ray.storage.page_source import PAGE_BYTES, PagePart, PageRequest
 from paxos_ray.storage.state_copy import CopyPosition, is_up_to_date
 from paxos_ray.storage.state_file import SqliteTransaction
+from paxos_ray.wire.requests import ReadPages
 from paxos_ray.wire.signing import NO_SECRET
 
 
@@ -57,21 +57,22 @@ class Join:
         self.donor = OwnStateFile(self.folder / "donor", sync=False, cache_bytes=0)
         self.tables = self.donor.new_tables().load()
 
-    def ask(self, *arguments):
-        position = CopyPosition(*arguments[-1])
-        if self.knows_pages and (request := page_request_in(position)) is not None:
-            answer = self.donor.read_pages(request) or ()
-            self.page_bytes += sum(len(content) for _, content in answer and answer.pieces)
-        elif is_up_to_date(self.donor.file, position):
-            answer = rows.Frozen(1, (0, 0), [])
+    def ask(self, request):
+        if isinstance(request, ReadPages):
+            pages = PageRequest(request.ticket, request.digests)
+            answer = self.donor.read_pages(pages) if self.knows_pages else None
+            self.page_bytes += sum(len(content) for _, content in (answer.pieces if answer else ()))
+        elif is_up_to_date(self.donor.file, position := CopyPosition(*request.position)):
+            answer = {"snapshot": rows.Frozen(1, (0, 0), [])}
         else:
-            answer = self.donor.read_part(position, "donor")
-            self.row_bytes += answer.size
+            part = self.donor.read_part(position, "donor")
+            self.row_bytes += part.size
+            answer = {"part": part.plain()}
 
         def get(_):
             self.answers += 1
             self.events.pop(self.answers, bool)()
-            return tuple(answer)
+            return answer
 
         return SimpleNamespace(get=get)
 
@@ -93,7 +94,7 @@ class Join:
 @pytest.fixture
 def join(tmp_path, monkeypatch):
     join = Join(tmp_path)
-    donor = SimpleNamespace(freeze=SimpleNamespace(remote=join.ask))
+    donor = SimpleNamespace(request=join.ask)
     monkeypatch.setattr("paxos_ray.transport.ray_calls.find_named", lambda *_: donor)
     monkeypatch.setattr("paxos_ray.transport.peer.Peer", lambda *_: donor)
     monkeypatch.setattr(rows.RowFetcher, "pieces", lambda _: [])

@@ -110,7 +110,7 @@ def test_the_leader_stays_where_it_is_while_anything_is_wrong(
         refuses(membership.nodes, "slow", lambda: [HERE])
         refuses(b, "may_be_slow", True)
         refuses(c, "dead", True)
-        refuses(a, "introduction", a.introduction._replace(hands_over=False))  # an earlier release
+        refuses(a, "introduction", None)
         refuses(a, "node", HERE)  # it is near already
         refuses(b, "node", "elsewhere")  # nobody else is
         assert find_successor(router, membership) is b

@@ -25,6 +25,7 @@ from paxos_ray.coordinator.relaying.router import (
 from paxos_ray.coordinator.relaying.scheduling import TurnScheduler
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import READ, CallResult, TurnResult
+from paxos_ray.wire.requests import ReportStatus
 from paxos_ray.wire.settings import Settings
 from tests.coordinator.fake_citizens import Silent
 from tests.core.harness import government
@@ -119,7 +120,7 @@ def test_a_citizen_does_not_count_as_hung_if_only_a_user_s_timeout_is_over() -> 
         assert member.able
         assert not member.calls
         with pytest.raises(CallLost):
-            await router.citizens.call(member, member.citizen.portray.remote(False), 0.01)
+            await router.citizens.call(member, member.citizen.request(ReportStatus()), 0.01)
         assert not member.able, "the router's own time limits do count"
         router.close()
 

@@ -1,0 +1,53 @@
+"""Passes each request for a citizen to the part that answers it. `wire.requests` describes them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.storage.page_source import PageRequest
+from paxos_ray.storage.state_copy import CopyPart, CopyPosition
+from paxos_ray.wire import requests
+from paxos_ray.wire.requests import Handler, RowsAnswer
+
+
+def citizen_handlers(citizen: Citizen) -> list[Handler]:
+    """The handlers of this citizen, on Ray or in an embedded island."""
+    status, snapshots = citizen.status, citizen.snapshots
+
+    def read_kept_log(request: requests.ReadKeptLog) -> bytes | None:
+        if citizen.catch_up is None:  # the island is not stored
+            return None
+        return citizen.catch_up.request_after(request.since, request.id, request.cookie)
+
+    def read_rows(request: requests.ReadRows) -> RowsAnswer:
+        position = CopyPosition(*request.position)
+        found = snapshots.next_part(position, request.with_references, request.streamed)
+        if isinstance(found, CopyPart):
+            return RowsAnswer(part=found.plain())
+        return RowsAnswer(snapshot=tuple(found))
+
+    def read_pages(request: requests.ReadPages) -> tuple[Any, ...] | None:
+        part = snapshots.read_pages(PageRequest(request.ticket, request.digests))
+        return None if part is None else tuple(part)
+
+    def write_erasure(request: requests.WriteErasure) -> tuple[Any, ...] | None:
+        unwritten = snapshots.write_erasure(request.awaited)
+        return None if unwritten is None else tuple(unwritten)
+
+    return [
+        requests.ReportStatus.handler(lambda request: status.report_status(request.with_digest)),
+        requests.ExchangeEvents.handler(
+            lambda request: status.event_copy.exchange(request.events, request.since)
+        ),
+        requests.CountReads.handler(lambda _: citizen.replica_queries.answered),
+        requests.ReadKeptLog.handler(read_kept_log),
+        requests.BeginSnapshot.handler(lambda request: snapshots.begin_snapshot(request.streamed)),
+        requests.FetchSnapshot.handler(lambda request: snapshots.sender.fetch(request.number)),
+        requests.FetchStreamed.handler(
+            lambda request: snapshots.sender.fetch_streamed(request.key, request.first)
+        ),
+        requests.ReadRows.handler(read_rows),
+        requests.ReadPages.handler(read_pages),
+        requests.WriteErasure.handler(write_erasure),
+    ]

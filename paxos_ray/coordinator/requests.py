@@ -1,0 +1,35 @@
+"""Answers the requests for a coordinator. `wire.requests` describes them."""
+
+from __future__ import annotations
+
+from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
+from paxos_ray.coordinator.maintenance.polling import Poller
+from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.wire import requests
+from paxos_ray.wire.events import Rows, from_rows, to_rows
+from paxos_ray.wire.requests import Handlers
+
+
+def coordinator_handlers(
+    router: Router, hosts: HostSupervisor, poller: Poller, survey_events: SurveyEvents
+) -> Handlers:
+    """The handlers of the coordinator that has these parts. They are called from its start on, also
+    before it has found the citizens."""
+
+    async def read_events(request: requests.ReadEvents) -> Rows:
+        await survey_events.ready.wait()
+        if request.new:
+            router.events.merge(from_rows(request.new))
+            await router.events.share()
+        return to_rows(router.events.known.events)
+
+    return Handlers(
+        requests.ReadLimits.handler(lambda _: router.settings.limits),
+        requests.ReadSamples.handler(
+            lambda request: tuple(tuple(sample) for sample in poller.samples(request.since))
+        ),
+        requests.ReadEvents.handler(read_events),
+        requests.ReadEnvironment.handler(lambda _: tuple(hosts.environments.launcher)),
+        requests.SuperviseHosts.handler(lambda _: hosts.wake()),
+    )

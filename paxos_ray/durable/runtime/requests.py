@@ -1,0 +1,23 @@
+"""Answers the requests for a host. `wire.requests` describes them."""
+
+from __future__ import annotations
+
+import asyncio
+
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.runtime.service import HostService
+from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.wire.requests import Handlers, ReportActivity, ReportWaits
+
+
+def host_handlers(service: HostService) -> Handlers:
+    """The handlers of this host, on Ray or in a thread. They can be called in any event loop."""
+
+    async def report_waits(request: ReportWaits) -> Fields:
+        waits = service.present_waits(request.key)
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waits, shared_loop()))
+
+    return Handlers(
+        ReportActivity.handler(lambda request: service.activity(request.key)),
+        ReportWaits.handler(report_waits),
+    )

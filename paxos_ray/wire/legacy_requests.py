@@ -1,0 +1,195 @@
+"""Translates between `requests` and the calls by which releases 0.13 and 0.14 ask for the same.
+
+Those releases have no requests. They call methods with positional arguments, and a further argument
+often gives a method another meaning. This module serves both directions:
+
+- **To an older actor.** A caller cannot know an actor's release in advance, because Ray may restart
+  the actor with another one at any time. So it first calls the entry with `idle_arguments`, and
+  attaches the request where an older process does not look, see `transport.rpc`. Such a process
+  changes nothing, and its answer lacks the envelope of an answered request. The caller records
+  that, and from then on sends `old_call`, whose result becomes the answer by `answer_from`.
+- **From an older caller.** `request_in` turns a call into a request, and `old_result` the answer
+  into what that caller expects.
+
+A new request or field needs nothing here: sent to an older actor, it raises `UpgradeNeeded`.
+
+**Delete this module in release 0.17**, which no longer runs beside 0.14. With it go all lines that
+name it; the citizen's methods `freeze` and `fetch`; the `further` arguments of `committed`,
+`progress` and `ping`; `Peer.lacks_requests`; the fields `samples`, `events` and `environment` of
+`Progress`, whose places stay; the reading of a snapshot in one piece, in
+`citizen.snapshots.chunks`; and `tests/released/test_old_requests.py`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from paxos_ray.machines.values.plain_pickle import dumps, loads
+from paxos_ray.wire import requests
+from paxos_ray.wire.errors import UpgradeNeeded
+from paxos_ray.wire.events import Rows
+from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.requests import Request, RowsAnswer
+
+_PAGES: Final = b"\x00pages 1\x00"
+"""A request for pages follows this prefix, as the source of the position from which rows are asked
+for. A donor of 0.13 takes that for another file, and answers with its first rows."""
+
+# The answers of `freeze` differ only in their number of fields.
+_SNAPSHOT_FIELDS: Final = 3
+_PAGE_FIELDS: Final = 4
+
+_SURVEY_TIMEOUT_S: Final = 1.0
+
+
+# -- to an older actor ------------------------------------------------------------------------
+
+
+class OldCall(NamedTuple):
+    """A call of a method, as older releases make it."""
+
+    method: str
+    arguments: tuple[Any, ...] = ()
+
+
+_OLD_CALLS: Final[dict[type[Request[Any]], Callable[..., OldCall]]] = {
+    requests.ReportStatus: lambda with_digest: OldCall("portray", (with_digest,)),
+    requests.ExchangeEvents: lambda events, since: OldCall("portray", (False, (events, since))),
+    requests.CountReads: lambda: OldCall("answered"),
+    requests.ReadKeptLog: lambda since, id, cookie: OldCall("committed", (since, (id, cookie))),
+    requests.BeginSnapshot: lambda streamed: OldCall("freeze", (True, False, streamed)),
+    requests.FetchSnapshot: lambda number: OldCall("fetch", (number,)),
+    requests.FetchStreamed: lambda key, first: OldCall("fetch", (key, first)),
+    requests.ReadRows: lambda position, with_references, streamed: OldCall(
+        "freeze", (True, with_references, streamed, position)
+    ),
+    requests.ReadPages: lambda ticket, digests: OldCall(
+        "freeze", (True, False, True, (_PAGES + dumps((ticket, digests)), 0, 0))
+    ),
+    requests.ReadLimits: lambda: OldCall("limits"),
+    requests.ReadSamples: lambda since: OldCall("progress", (-1, 0.0, since)),
+    requests.ReadEvents: lambda new: OldCall("progress", (-1, 0.0, None, new)),
+    requests.ReadEnvironment: lambda: OldCall("progress", (-1, 0.0, None, None, True)),
+    requests.SuperviseHosts: lambda: OldCall("survey", (False, _SURVEY_TIMEOUT_S)),
+    requests.ReportDeputy: lambda: OldCall("known"),
+    requests.ReportActivity: lambda key: OldCall("ping", (0.0, key)),
+    requests.ReportWaits: lambda key: OldCall("waits_for", (key,)),
+    requests.ReadOrigin: lambda: OldCall("origin"),
+}
+"""The parameters of each function are the fields of the request that the old call can carry."""
+
+
+def idle_arguments(entry: str) -> tuple[Any, ...]:
+    """The arguments with which an older actor answers a call of this entry, and changes nothing."""
+    return {requests.CITIZEN_SIDE_ENTRY: (False,), requests.HOST_ENTRY: ("",)}.get(entry, ())
+
+
+def old_call(request: Request[Any]) -> OldCall | None:
+    """The call that asks an older actor for the same. None if the request is newer, or if one of
+    its newer fields is set."""
+    make_call = _OLD_CALLS.get(type(request))
+    if make_call is None:
+        return None
+    old_fields = inspect.signature(make_call).parameters
+    if request.plain().fields.keys() - old_fields.keys():
+        return None
+    return make_call(*(getattr(request, name) for name in old_fields))
+
+
+def answer_from(request: Request[Any], result: Any) -> Any:
+    """The answer to a request, from the result of its `old_call`."""
+    match request:
+        case requests.ReadRows() if len(result) == _SNAPSHOT_FIELDS:
+            return RowsAnswer(snapshot=result)
+        case requests.ReadRows():
+            return RowsAnswer(part=result)
+        case requests.ReadPages():
+            return result if len(result) == _PAGE_FIELDS else None
+        case requests.ReadSamples():
+            return result.samples
+        case requests.ReadEvents():
+            return result.events
+        case requests.ReadEnvironment():
+            return result.environment
+        case requests.SuperviseHosts():
+            return None
+    return result
+
+
+# -- from an older caller ---------------------------------------------------------------------
+
+
+def request_in(method: str, arguments: tuple[Any, ...]) -> Request[Any]:
+    """The request that an older caller means by this call. Raises `UpgradeNeeded` for a call that
+    only releases before 0.13 make."""
+    match method, arguments:
+        case "portray", [with_digest]:
+            return requests.ReportStatus(with_digest=with_digest)
+        case "portray", [_, (events, since)]:
+            return requests.ExchangeEvents(events=events, since=since)
+        case "answered", []:
+            return requests.CountReads()
+        case "committed", [since, (id, cookie)]:
+            return requests.ReadKeptLog(since=since, id=id, cookie=cookie)
+        # The first argument asked for a snapshot in pieces, which all of them are now.
+        case "freeze", [] | [_]:
+            return requests.BeginSnapshot()
+        case "freeze", [_, False, streamed]:
+            return requests.BeginSnapshot(streamed=streamed)
+        case "freeze", [_, _, _, (source, _, _)] if source.startswith(_PAGES):
+            ticket, digests = loads(source.removeprefix(_PAGES))
+            return requests.ReadPages(ticket=ticket, digests=digests)
+        case "freeze", [_, with_references, streamed, position]:
+            return requests.ReadRows(
+                position=position, with_references=with_references, streamed=streamed
+            )
+        case "fetch", [number]:
+            return requests.FetchSnapshot(number=number)
+        case "fetch", [key, first]:
+            return requests.FetchStreamed(key=key, first=first)
+        case "limits", []:
+            return requests.ReadLimits()
+        case "known", []:
+            return requests.ReportDeputy()
+        case "ping", [_, key]:
+            return requests.ReportActivity(key=key)
+        case "waits_for", [key]:
+            return requests.ReportWaits(key=key)
+        case "origin", []:
+            return requests.ReadOrigin()
+    raise UpgradeNeeded(
+        f"the island no longer serves this call of `{method}`, which releases of paxos_ray before "
+        "0.13 make: install a newer package for this program"
+    )
+
+
+def old_result(request: Request[Any], answer: Any) -> Any:
+    """The result that an older caller expects, given the answer to its `request_in`."""
+    match request:
+        case requests.ReadRows():
+            return answer["part"] if "part" in answer else answer["snapshot"]
+        case requests.ReadPages():
+            return answer or ()
+    return answer
+
+
+async def progress_with(
+    progress: Progress,
+    answer: Callable[[Request[Any]], Awaitable[Any]],
+    samples_since: float | None = None,
+    events: Rows | None = None,
+    environment: bool = False,
+) -> Progress:
+    """The progress with what an older client asks for by the further arguments of `progress`.
+    `answer` serves a request."""
+    if events is not None:
+        progress = replace(progress, events=await answer(requests.ReadEvents(new=events)))
+    if environment:
+        progress = replace(progress, environment=await answer(requests.ReadEnvironment()))
+    if samples_since is not None:
+        samples = await answer(requests.ReadSamples(since=samples_since))
+        progress = replace(progress, samples=samples)
+    return progress
