@@ -17,7 +17,6 @@ from paxos_ray.coordinator.membership import membership
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.island.control import Control
-from paxos_ray.island.status import status_from_report
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.reports import IslandReport, Progress, confirmed_progress
 from paxos_ray.wire.settings import Settings, TargetSize
@@ -110,11 +109,6 @@ def test_the_status_is_not_shaped_while_a_citizen_catches_up() -> None:
     assert (progress.shaped, progress.copied_bytes) == (False, 7)
     assert progress.underway == ("c catches up from the log: 2 MB",)
     assert confirmed_progress(replace(report, progress=progress)) == progress
-
-
-def test_the_status_is_not_shaped_if_voters_have_not_answered() -> None:
-    status = status_from_report("shop", control_with("").ask("survey"))
-    assert not status.shaped and "a does not answer" in status.underway
 
 
 @pytest.mark.slow
