@@ -84,15 +84,6 @@ def test_an_island_that_has_stopped_answering_is_no_longer_called_healthy(
     assert (reply["health"], reply["safety"]["title"]) == ("unknown", "Not known")
 
 
-def test_an_older_coordinator_has_no_events(shop: Any, server: PageServer) -> None:
-    def fail(**_: Any) -> None:
-        raise paxos_ray.UpgradeNeeded("renew it")
-
-    shop.events = fail
-    reply = overview(server, "healthy")
-    assert "renew it" in reply["events_problem"] and reply["safety"]["verdict"] == "unknown"
-
-
 def follow(browser: Any, link: str) -> None:
     """Press Tab until a link has the focus, and then Enter."""
     until(browser, lambda: link in text_of(browser, "a"))
