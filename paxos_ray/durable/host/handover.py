@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.durable.host.slots import CALLS, Actor, Slot, Turn
+from paxos_ray.durable.host.slots import Actor, Slot, Turn
+from paxos_ray.durable.host.turn_kinds import CALLS
 from paxos_ray.durable.workflows.steps import Attempt
 
 QUICK_S: Final = 0.2
@@ -76,6 +77,16 @@ class Handover:
 
     def _running(self) -> list[Turn | Attempt]:
         return [*self._slot.running, *self._slot.steps]
+
+    def holds_back(self, turn: Turn, now: float) -> bool:
+        """Whether the first turn in an actor's queue has to wait. If so, the actor is `waiting`."""
+        actor = turn.actor
+        # The queries that need not wait behind this turn do need the state, so that is loaded.
+        if self.allows(turn) or (actor.has_concurrent and actor.state is None):
+            self.waiting.pop(actor, None)
+            return False
+        self.waiting.setdefault(actor, now)
+        return True
 
     def allows(self, turn: Turn) -> bool:
         """Whether this turn may begin."""

@@ -13,8 +13,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from paxos_ray.durable.host.slots import Outcome, Slot, Turn
+from paxos_ray.durable.host.slots import Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.machines.actors.schema.item_rows import (
     END,
     EVERYTHING,

@@ -15,22 +15,16 @@ from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
 from sys import maxsize
-from typing import Final, Protocol
+from typing import Final
 
 from paxos_ray.durable.data.protocol import NO_RESULT
-from paxos_ray.durable.host.cache import ActorCache
-from paxos_ray.durable.host.slots import (
-    CALLS,
-    NOT_BEGUN,
-    ActiveRun,
-    Actor,
-    Outcome,
-    RunCopy,
-    Slot,
-    Turn,
-    TurnKind,
-)
+from paxos_ray.durable.host.queries_on_copies import QueriesOnCopies
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.suspicious_turns import is_given_up
+from paxos_ray.durable.host.turn_control import TurnControl
+from paxos_ray.durable.host.turn_kinds import CALLS, TurnKind
+from paxos_ray.durable.host.turn_results import NOT_BEGUN, Outcome, RunCopy
 from paxos_ray.durable.host.waits import Wait
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, PAUSED, RunPage
@@ -43,38 +37,38 @@ _UNKNOWN: Final = maxsize  # the `last_message` of a query, until the host has t
 ReadJournal = Callable[[Actor, str, int, Callable[[RunPage], None]], None]
 
 
-class _Turns(Protocol):
-    """See `Turns`."""
-
-    cache: ActorCache
-
-    def advance(self, actor: Actor) -> None: ...
-    def abort(self, turn: Turn, outcome: Outcome) -> None: ...
-    def begin_copying(self, turn: Turn) -> None: ...
-    def begin_live(self, query: Turn, copy: RunCopy) -> None: ...
-    def is_given_up(self, query: Turn) -> bool: ...
-
-
 class LiveQueries:
     """For the queries with these `names`. `read_journal` gets a run's id and the index of an entry,
     and calls a function with the page from there on."""
 
     def __init__(
-        self, turns: _Turns, store: StoreClient, names: Collection[str], read_journal: ReadJournal
+        self,
+        turns: TurnControl,
+        store: StoreClient,
+        copies: QueriesOnCopies,
+        names: Collection[str],
+        read_journal: ReadJournal,
     ) -> None:
         self.names = names
         self._turns = turns
         self._store = store
+        self._copies = copies
         self._read_journal = read_journal
         self.arrived: dict[Slot, list[Turn]] = {}
         """The queries that wait for `flush`."""
         self.behind: dict[Slot, list[tuple[int, list[Turn]]]] = {}
         """The queries that wait for `on_mail`, with the number of the message that they need."""
 
-    def add(self, query: Turn) -> None:
-        """A query has come for an actor that may have a run when it is answered."""
+    def on_arrival(self, query: Turn) -> bool:
+        """Take note of a new query, if it is live and its actor may have a run when it is answered.
+        Returns whether it is certain to wait for the slot's messages, since that run is open."""
+        actor = query.actor
+        may_have_run = actor.run or actor.turn or actor.queue or actor.state is None
+        if query.method not in self.names or not may_have_run:
+            return False
         query.last_message = _UNKNOWN
-        self.arrived.setdefault(query.actor.slot, []).append(query)
+        self.arrived.setdefault(actor.slot, []).append(query)
+        return actor.run is not None and actor.state is not None
 
     def flush(self, need_mail: Callable[[Slot, int], None]) -> None:
         """Ask for the last message of each slot with new queries. A signal goes to the store, so a
@@ -176,13 +170,13 @@ class LiveQueries:
     def _needs_copy(self, turn: Turn) -> bool:
         """A query that is given up needs none: making it may be what has killed the hosts."""
         is_live = turn.method in self.names and turn.kind in CALLS
-        return is_live and not self._turns.is_given_up(turn)
+        return is_live and not is_given_up(turn)
 
     def _begin(self, actor: Actor, queries: list[Turn], copy: RunCopy) -> None:
         taken = set(queries)
         actor.queue = deque(turn for turn in actor.queue if turn not in taken)
         for query in queries:
-            self._turns.begin_live(query, copy)
+            self._copies.begin_live(query, copy)
 
     def _read(self, actor: Actor, run: ActiveRun, rows: list[bytes]) -> None:
         self._read_journal(actor, run.id, len(rows), partial(self._on_page, actor, run, rows))
@@ -206,7 +200,7 @@ class LiveQueries:
         copy.commit = actor.commit
         copy.tenant = actor.tenant
         turn = Turn(TurnKind.COPY, copy, 0, COPY_METHOD, run=run, journal=journal)
-        self._turns.begin_copying(turn)
+        self._copies.begin_copying(turn)
 
     def _keep(self, actor: Actor, run: ActiveRun, copy: RunCopy) -> None:
         """The next activation drops the copy, and counts the actor's size anew."""

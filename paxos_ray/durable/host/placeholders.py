@@ -23,11 +23,14 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
 from sys import maxsize
-from typing import Final, Protocol
+from typing import Final
 
 from paxos_ray.durable.data.protocol import BARRIER, NO_RESULT, Placeholder, WireCall
-from paxos_ray.durable.host.slots import Actor, Blame, Outcome, Slot, Stream, Turn, TurnKind
+from paxos_ray.durable.host.slots import Actor, Blame, Slot, Stream, Turn
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turn_control import TurnControl
+from paxos_ray.durable.host.turn_kinds import TurnKind
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER as LARGE_VALUE
 from paxos_ray.machines.actors.schema.answers import MailPage, RepliesPage
 from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX
@@ -41,14 +44,6 @@ _LOST: Final = TurnCancelled(
     "ended before they were answered, and the island could not keep them. Make the missing calls "
     "again, and then retry the run or revive the message"
 )
-
-
-class _Turns(Protocol):
-    """See `Turns`."""
-
-    def advance(self, actor: Actor) -> None: ...
-    def enqueue(self, turn: Turn) -> None: ...
-    def discard(self, actor: Actor, outcome_of: Callable[[Turn], Outcome | None]) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -77,22 +72,20 @@ def is_placeholder(turn: Turn) -> bool:
 
 
 class Placeholders:
-    """The placeholders and kept calls of a host. `stream_of` returns a caller's stream in a slot,
-    and `actor_of` the actor with a key."""
+    """The placeholders and kept calls of a host. `stream_of` returns a caller's stream in a
+    slot."""
 
     def __init__(
         self,
-        turns: _Turns,
+        turns: TurnControl,
         store: StoreClient,
         queries: Collection[str],
         stream_of: Callable[[Slot, str], Stream],
-        actor_of: Callable[[Slot, str], Actor],
     ) -> None:
         self._turns = turns
         self._store = store
         self._queries = queries
         self._stream_of = stream_of
-        self._actor_of = actor_of
         self.passed: dict[Stream, _Passed] = {}
         """The streams that have kept calls, or placeholders that are not confirmed."""
         self.waiting: dict[Stream, dict[Actor, None]] = {}
@@ -268,7 +261,7 @@ class Placeholders:
 
     def _enqueue(self, stream: Stream, kept: _KeptCall) -> None:
         number, key, method, payload, _, keyed, origin = kept.call
-        actor = self._actor_of(stream.slot, key)
+        actor = self._turns.cache.get(stream.slot, key, self._turns.now)
         turn = Turn(TurnKind.CALL, actor, number, method, payload, stream, keyed, origin)
         turn.blame = kept.blame
         turn.kept_in = kept.message

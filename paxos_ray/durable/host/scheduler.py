@@ -12,8 +12,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from paxos_ray.durable.host.slots import CALLS, Turn
+from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.tenant_windows import TenantWindows
+from paxos_ray.durable.host.turn_kinds import CALLS
 
 MAX_RUNNING: Final = 1_000
 """The most methods that run at once in one host, apart from the reserve."""

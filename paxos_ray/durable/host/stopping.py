@@ -18,9 +18,12 @@ from paxos_ray.durable.data.protocol import (
     RESTART_STEP,
     Keyed,
 )
+from paxos_ray.durable.host.failures import failure
 from paxos_ray.durable.host.placeholders import is_placeholder
-from paxos_ray.durable.host.slots import CALLS, Actor, Outcome, Turn
-from paxos_ray.durable.host.turns import Turns, failure
+from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.host.turn_kinds import CALLS
+from paxos_ray.durable.host.turn_results import Outcome
+from paxos_ray.durable.host.turns import Turns
 from paxos_ray.machines.errors import TurnCancelled
 
 _DELETIONS = DELETE, FORCE_DELETE

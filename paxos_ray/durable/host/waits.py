@@ -44,32 +44,32 @@ class Wait(Enum):
     """The actor is not in memory, and a turn or a message for a run needs it. While the cache is
     full, the read is put off unless it is urgent.
 
-    `Turns.load` begins this wait, and `Turns._on_state` ends it with the stored state."""
+    `ActorReads.load_state` begins this wait, and `_on_state` ends it with the stored state."""
 
     IDEMPOTENCY_KEY = auto()
     """The next call has an idempotency key, and must not run if an earlier call had the same one.
 
-    `Turns._look_up_key` begins this wait, and `Turns._on_key` ends it with that call's reply, or
+    `ActorReads.look_up_key` begins this wait, and `_on_key` ends it with that call's reply, or
     with the news that there is none."""
 
     LAST_MESSAGE = auto()
     """The next call deletes the actor by force. That also drops the messages to it that the store
     has, including those that have not reached this host yet.
 
-    `Turns._look_up_last_message` begins this wait, and `Turns._on_last_message` ends it with the
+    `ActorReads.look_up_last_message` begins this wait, and `_on_last_message` ends it with the
     number of the slot's last message."""
 
     RUN_RECORD = auto()
     """The next turn is to start a run. The store may have that run already: then it is retried, or
     has been started by an earlier call with the same idempotency key.
 
-    `Runs.look_up` begins this wait, and `Runs._on_record` ends it with the run's state."""
+    `RunStarts.look_up` begins this wait, and `_on_record` ends it with the run's state."""
 
     JOURNAL = auto()
     """The actor's run is not in memory, and has a message. It is replayed from its journal first.
 
-    `Runs.advance` begins this wait, and `Runs._on_journal` ends it with the journal's last page, or
-    with any page if the run was ended meanwhile."""
+    `JournalReads.begin` begins this wait, and `_on_journal` ends it with the journal's last page,
+    or with any page if the run was ended meanwhile."""
 
     DELETION = auto()
     """The actor is idle, and the store decides with its last commit whether to delete it.

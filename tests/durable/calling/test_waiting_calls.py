@@ -11,7 +11,7 @@ import paxos_ray
 from paxos_ray import testing
 from paxos_ray.durable.calling import pending_calls
 from paxos_ray.durable.data.protocol import PROBE
-from paxos_ray.durable.host import host
+from paxos_ray.durable.host import callers
 from paxos_ray.machines.actors.schema.answers import RepliesPage
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.receipts import NO_RECEIPT, RECEIPT_NUMBER
@@ -100,9 +100,9 @@ def cut_off(island, monkeypatch):
 
 
 def act_as_release_0_13(monkeypatch):
-    monkeypatch.setattr(host, "PROBE_KNOWN", PROBE)
-    monkeypatch.setattr(host.Host, "_take_note", lambda *_: None)
-    monkeypatch.setattr(host, "_take_receipt", lambda *_: None)
+    monkeypatch.setattr(callers, "PROBE_KNOWN", PROBE)
+    monkeypatch.setattr(callers.Callers, "_take_note", lambda *_: None)
+    monkeypatch.setattr(callers, "_take_receipt", lambda *_: None)
 
 
 @pytest.mark.parametrize("call", [time_out, cancel, keep_waiting])

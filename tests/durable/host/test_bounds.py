@@ -18,7 +18,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable import activity
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.data.protocol import NO_RESULT, CallReply, HostResponse
-from paxos_ray.durable.host import host, scheduler, turns
+from paxos_ray.durable.host import callers, scheduler, turns
 from paxos_ray.durable.host.cache import ActorCache
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.level import LEVEL, Feature
@@ -132,7 +132,7 @@ def test_calls_pass_messages_that_take_all_threads(few_threads, island, nodes, m
 
 
 def test_large_results_arrive_in_bounded_responses(island, nodes, monkeypatch):
-    respond = host.Host._respond
+    respond = callers.Callers._respond
     waiting = []
     sent = []
 
@@ -142,10 +142,10 @@ def test_large_results_arrive_in_bounded_responses(island, nodes, monkeypatch):
         respond(self, caller)
         sent.append(before - caller.reply_bytes)
 
-    monkeypatch.setattr(host.Host, "_respond", noting)
+    monkeypatch.setattr(callers.Callers, "_respond", noting)
     calls = [nodes[1].read.remote(1 << 20) for _ in range(100)]
     assert sum(len(call.result(60)) for call in calls) == 100 << 20
-    assert max(sent) <= host.RESPONSE_BYTES + (2 << 20)
+    assert max(sent) <= callers.RESPONSE_BYTES + (2 << 20)
     assert max(waiting) <= turns.MAX_REPLY_BYTES + (2 << 20)
 
 

@@ -3,9 +3,10 @@
 import pytest
 
 from paxos_ray import DurableDict, context, testing, workflow
-from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.runs import Runs
-from paxos_ray.durable.host.turns import Turns
+from paxos_ray.durable.host.actor_reads import ActorReads
+from paxos_ray.durable.host.journal_reads import JournalReads
+from paxos_ray.durable.host.run_starts import RunStarts
+from paxos_ray.durable.host.slot_mail import SlotMail
 from paxos_ray.machines.actors.runs.journals import Journals
 from paxos_ray.machines.actors.schema.run_rows import FAILED, NO_VERSION, UNKNOWN_RUN
 from paxos_ray.machines.actors.store import ActorStore
@@ -182,8 +183,10 @@ def test_a_hidden_message_is_not_overtaken(monkeypatch, diary):
 
 def test_a_handled_message_does_not_come_back(monkeypatch, island, diary):
     taken = []
-    take = Host._take_message
-    monkeypatch.setattr(Host, "_take_message", lambda *each: taken.append(each[2:]) or take(*each))
+    take = SlotMail._take_message
+    monkeypatch.setattr(
+        SlotMail, "_take_message", lambda *each: taken.append(each[2:]) or take(*each)
+    )
     diary.add.send("once")
     diary.add("then")
     shown = misread_once(monkeypatch, ActorMail, "waiting", lambda _: iter(taken))
@@ -196,15 +199,15 @@ def test_a_handled_message_does_not_come_back(monkeypatch, island, diary):
 def test_a_message_that_only_the_leader_has_changes_nothing(monkeypatch, diary, is_number_used):
     """A leader adds one if it misses the key of a repeated message, or the run of a start."""
     taken = []
-    take = Host._take_message
+    take = SlotMail._take_message
 
-    def take_a_copy(host, slot, number, mail):
+    def take_a_copy(slot_mail, slot, number, mail):
         taken.append(mail)
-        take(host, slot, number, taken[0] if is_number_used and len(taken) == 2 else mail)
+        take(slot_mail, slot, number, taken[0] if is_number_used and len(taken) == 2 else mail)
         if not is_number_used and len(taken) == 2:
-            take(host, slot, number + 1, taken[0])
+            take(slot_mail, slot, number + 1, taken[0])
 
-    monkeypatch.setattr(Host, "_take_message", take_a_copy)
+    monkeypatch.setattr(SlotMail, "_take_message", take_a_copy)
     diary.add.send("once")
     diary.add.send("then")
     assert diary.add("last") == ("first", "once", "then", "last")
@@ -212,16 +215,16 @@ def test_a_message_that_only_the_leader_has_changes_nothing(monkeypatch, diary, 
 
 def test_a_repeated_message_does_not_replace_one_of_its_size(monkeypatch, diary):
     taken = []
-    take = Host._take_message
+    take = SlotMail._take_message
 
-    def take_a_copy(host, slot, number, mail):
+    def take_a_copy(slot_mail, slot, number, mail):
         taken.append(mail)
         if len(taken) == 2:
             prefix, _, _ = taken[0].id.rpartition("-")
             mail = taken[0]._replace(id=f"{prefix}-{number}")
-        take(host, slot, number, mail)
+        take(slot_mail, slot, number, mail)
 
-    monkeypatch.setattr(Host, "_take_message", take_a_copy)
+    monkeypatch.setattr(SlotMail, "_take_message", take_a_copy)
     for line in ("once", "then"):
         diary.add.options(idempotency_key=line).send(line)
     assert diary.add("last") == ("first", "once", "then", "last")
@@ -254,8 +257,10 @@ def collecting(island):
 
 def test_a_received_signal_does_not_come_back(monkeypatch, island, collecting):
     taken = []
-    take = Host._take_message
-    monkeypatch.setattr(Host, "_take_message", lambda *each: taken.append(each[2:]) or take(*each))
+    take = SlotMail._take_message
+    monkeypatch.setattr(
+        SlotMail, "_take_message", lambda *each: taken.append(each[2:]) or take(*each)
+    )
     collecting.signal("amount", 2)
     island.advance(1)
     shown = misread_once(monkeypatch, ActorMail, "waiting", lambda _: iter(taken[:1]))
@@ -269,15 +274,15 @@ def test_a_received_signal_does_not_come_back(monkeypatch, island, collecting):
 @pytest.mark.parametrize(
     ("owner", "spoil"),
     [
-        (Turns, lambda stored: stored._replace(run="")),
-        (Runs, lambda page: page._replace(rows=page.rows[:1], total=1)),
+        (ActorReads, lambda stored: stored._replace(run="")),
+        (JournalReads, lambda page: page._replace(rows=page.rows[:1], total=1)),
     ],
     ids=["the run is hidden", "its last entries are hidden"],
 )
 def test_an_open_run_loses_no_signal(monkeypatch, island, collecting, owner, spoil):
     island.kill_hosts()
     right = mishear_once(
-        monkeypatch, owner, "_on_state" if owner is Turns else "_on_journal", spoil
+        monkeypatch, owner, "_on_state" if owner is ActorReads else "_on_journal", spoil
     )
     for amount in (2, 3):
         collecting.signal("amount", amount)
@@ -286,7 +291,9 @@ def test_an_open_run_loses_no_signal(monkeypatch, island, collecting, owner, spo
 
 
 def test_a_queued_run_that_is_shown_as_failed_is_not_cancelled(monkeypatch, diary):
-    right = mishear_once(monkeypatch, Runs, "_on_record", lambda page: page._replace(state=FAILED))
+    right = mishear_once(
+        monkeypatch, RunStarts, "_on_record", lambda page: page._replace(state=FAILED)
+    )
     diary.add_in_run.start("once").result(10)
     assert diary.add("last") == ("first", "once", "last")
     assert right
@@ -307,7 +314,7 @@ def test_a_run_whose_pin_is_hidden_keeps_its_code(monkeypatch, island):
     release("new")
     island.kill_hosts()
     right = mishear_once(
-        monkeypatch, Runs, "_on_journal", lambda page: page._replace(version=NO_VERSION)
+        monkeypatch, JournalReads, "_on_journal", lambda page: page._replace(version=NO_VERSION)
     )
     run.signal("go")
     assert run.result(10) == "old"

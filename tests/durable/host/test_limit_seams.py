@@ -99,6 +99,7 @@ def test_each_kind_of_commit_is_known_to_run_the_code_of_deployed_objects(name):
     message = SentRow(0, "counter", "add", (b"",), 0, 0)
     commit = Commit("host", *[[]] * 8)._replace(messages=[message]).plain()
     arguments = {
+        "commit_turns": ("host", [], {"messages": [tuple(message)]}),
         "commit": commit,
         "commit_with_items": (commit, [], []),
         "commit_with_permits": (commit, [], [], [], [], []),

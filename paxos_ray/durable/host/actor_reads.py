@@ -1,0 +1,143 @@
+"""Reads from the store what an actor needs before its next turn can run.
+
+That is the actor's state, the earlier result of a call's idempotency key, or the number of the last
+message that a forced deletion drops. All three work alike: the actor begins a `Wait`, and takes no
+turn until the answer has ended that wait and advanced it again.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from sys import maxsize
+
+from paxos_ray.durable.data.protocol import DELETE, FORCE_DELETE, Keyed
+from paxos_ray.durable.host.failures import failure
+from paxos_ray.durable.host.outcomes import unpack_timers
+from paxos_ray.durable.host.runs import Runs
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turn_control import TurnControl
+from paxos_ray.durable.host.turn_results import Outcome
+from paxos_ray.durable.host.waits import Wait
+from paxos_ray.machines.actors.schema.answers import (
+    LoadedActor,
+    LoadedStart,
+    MailPage,
+    StoredResult,
+)
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
+from paxos_ray.machines.actors.schema.holders import RESULT_GONE
+from paxos_ray.machines.actors.schema.rows import checksum_of
+from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import is_same_call
+from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
+
+
+class ActorReads:
+    """The reads for the actors of a host's `turns`."""
+
+    def __init__(self, turns: TurnControl, store: StoreClient, runs: Runs) -> None:
+        self._turns = turns
+        self._store = store
+        self._runs = runs
+
+    def load_state(self, actor: Actor, is_urgent: bool, first: Turn | None = None) -> None:
+        """Read an actor's state. Unless that `is_urgent`, it waits for room in the cache. If the
+        actor's `first` turn starts a run, the same read looks that up, which saves a round trip."""
+        actor.begin_wait(Wait.STATE)
+        if first is not None and self._runs.starts.can_look_ahead(first):
+            self._store.load_start(actor, first.run_id, partial(self._on_start, first))
+        else:
+            self._store.load_state(actor, partial(self._on_state, actor))
+        if is_urgent:
+            self._store.hurry(actor.key)
+
+    def _on_start(self, turn: Turn, loaded: LoadedStart) -> None:
+        # The answer about the run is offered only while `_on_state` advances the actor. If the turn
+        # cannot use it at once, it may become stale, so the turn reads again later.
+        read_ahead = self._runs.starts.read_ahead
+        read_ahead[turn] = loaded
+        self._on_state(turn.actor, None if loaded.actor is None else LoadedActor(*loaded.actor))
+        read_ahead.pop(turn, None)
+
+    def _on_state(self, actor: Actor, stored: LoadedActor | None) -> None:
+        stored = stored or LoadedActor()
+        actor.version = stored.version
+        actor.has_failed_run = stored.has_failed_run
+        actor.timers = unpack_timers(stored.timers)
+        self._turns.cache.set_state(actor, stored.state)
+        if self._store.level >= Feature.CHECKED_STATES:
+            actor.checksum = checksum_of(stored.state, stored.timers)
+            if stored.state and not actor.was_loaded:
+                self._runs.note_open_run(actor, stored.run)
+        # If only its state was evicted, the host still has its run, with the run's messages.
+        if stored.run and not actor.was_loaded:
+            actor.run = ActiveRun(stored.run)
+            actor.has_concurrent = True
+            # A forced deletion does not wait for a run. When it arrived, this one was not known.
+            if any(turn.method == FORCE_DELETE for turn in actor.queue):
+                self._runs.end(actor, "its actor was deleted")
+        actor.was_loaded = True
+        actor.end_wait(Wait.STATE)
+        self._turns.advance(actor)
+
+    def look_up_key(self, turn: Turn, keyed: Keyed) -> None:
+        """Find out whether an earlier call had the same idempotency key. If so, the turn gets that
+        call's reply instead of running."""
+        actor = turn.actor
+        actor.begin_wait(Wait.IDEMPOTENCY_KEY)
+        then = partial(self._on_key, turn, keyed)
+        read = partial(self._store.load_result, actor.slot, keyed.key, then)
+        actor.after_commits(read)  # an earlier turn may have the same key
+
+    def _on_key(self, turn: Turn, keyed: Keyed, answer: StoredResult | bool | None) -> None:
+        actor = turn.actor
+        actor.end_wait(Wait.IDEMPOTENCY_KEY)
+        turn.key_checked = True
+        outcome = _outcome_for_key(keyed, answer)
+        # The turn may have been cancelled during the read, and has had its outcome then.
+        if outcome is not None and turn in actor.queue:
+            actor.queue.remove(turn)
+            self._turns.note_dequeued(turn)
+            turn.keyed = None  # the key keeps the result and the expiry of its first call
+            self._turns.record(turn, outcome)
+        self._turns.advance(actor)
+
+    def look_up_last_message(self, deletion: Turn) -> None:
+        """Prepare a forced deletion, which also drops the messages that the store has for the
+        actor, even if they have not reached this host yet."""
+        actor = deletion.actor
+        actor.begin_wait(Wait.LAST_MESSAGE)
+        then = partial(self._on_last_message, deletion)
+        # A read after all messages brings only the last number. It waits for the actor's commits,
+        # since its last turns may have sent it messages.
+        actor.after_commits(partial(self._store.load_mail, actor.slot, maxsize, then))
+
+    def _on_last_message(self, deletion: Turn, page: MailPage) -> None:
+        actor = deletion.actor
+        actor.end_wait(Wait.LAST_MESSAGE)
+        actor.dropped_until = page.last_message or 0
+        deletion.method = DELETE  # the rest is an ordinary deletion
+        self._turns.advance(actor)
+
+
+def _outcome_for_key(keyed: Keyed, answer: StoredResult | bool | None) -> Outcome | None:
+    """The outcome of a call that must not run, or None if it may run. The `answer` is that of
+    `IdempotencyKeys.lookup`, whose form all releases share."""
+    match answer:
+        case True:  # the key is new, and the island has room for it
+            return None
+        case False:  # the key is new, but the table of keys is full
+            why = "the island has no room for another idempotency key. Call again later"
+            return failure(TooManyKeys(f"the call was not applied: {why}"))
+        case None:  # the key is new, but the island is over its quota
+            return failure(no_room_in_quota())
+    if answer.digest == RESULT_GONE:
+        return failure(result_gone())
+    if answer.digest == RESULT_ERASED:
+        return failure(actor_erased())
+    if not is_same_call(answer.digest, keyed.digest):
+        why = "its idempotency key was used with another method or other arguments"
+        return failure(IdempotencyConflict(f"the call was not applied: {why}"))
+    return Outcome(answer.reply)

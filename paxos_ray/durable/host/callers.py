@@ -1,0 +1,376 @@
+"""The host's side of the protocol with its callers: it admits each call once, and returns replies.
+
+A host cannot call a caller. So it *holds* the caller's latest request until it has something to
+say, and the response has whatever replies are ready by then, for any of the caller's calls.
+
+The calls of one caller to one slot are a `Stream`, in which they are numbered without gaps. The
+caller sends its unanswered calls again whenever something may have been lost. The host therefore
+admits only the next number, and answers a call that has run before with the same reply. The store
+keeps these replies, too, and a new owner of the slot reads them before it admits any call.
+
+A reply is kept until the caller has confirmed it. Each request does that with a *low-water mark*:
+the number up to which the caller has all replies. A call that waits for long holds back the mark,
+so the caller then also sends a `Receipt`, which confirms the replies above it.
+
+`calling.pending_calls` is the caller's side, and `host` lists the rules.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import islice
+from sys import maxsize
+from typing import Final
+
+from paxos_ray.durable.data.protocol import (
+    CONFIRM_BYTES,
+    FIND_RUNS,
+    HOLD_S,
+    NOTE,
+    PROBE,
+    PROBE_KNOWN,
+    RECEIPT,
+    STOPPING,
+    CallReply,
+    HostResponse,
+    Request,
+    SlotCalls,
+    WireCall,
+)
+from paxos_ray.durable.host.slot_mail import SlotMail
+from paxos_ray.durable.host.slots import Blame, Caller, Slot, Stream, Turn
+from paxos_ray.durable.host.stopping import stop
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turn_kinds import TurnKind
+from paxos_ray.durable.host.turns import MAX_REPLY_BYTES, Turns
+from paxos_ray.machines.actors.schema.answers import RepliesPage
+from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
+from paxos_ray.machines.actors.schema.rows import named
+from paxos_ray.machines.level import Feature
+
+CALLER_IDLE_S: Final = 60.0
+"""A caller that is silent for this time is dropped from memory."""
+
+RESPONSE_BYTES: Final = 4 << 20
+"""A response takes no more replies when it has this size."""
+
+SUSPICIOUS_AFTER: Final = 2
+"""A call is suspicious when this many hosts have died with it: see `suspicious_turns`."""
+
+
+class Callers:
+    """The callers of a host that owns these `slots`. Their calls become its `turns`."""
+
+    def __init__(
+        self, slots: Mapping[int, Slot], turns: Turns, store: StoreClient, mail: SlotMail
+    ) -> None:
+        self._slots = slots
+        self._turns = turns
+        self._store = store
+        self._mail = mail
+        self._callers: dict[str, Caller] = {}  # by id
+        self._first_serial = 0  # for a new `Caller`: see `_drop`
+        self._marks_to_store: dict[Stream, None] = {}  # they may free replies in the store
+        self.to_notify: dict[Caller, None] = {}
+        """The callers for which there is news. They get a response in the next `flush`."""
+
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether a request is held, or a mark waits for a commit."""
+        is_holding = any(caller.respond is not None for caller in self._callers.values())
+        return is_holding or bool(self._marks_to_store)
+
+    def flush(self) -> None:
+        """Respond to the callers for which there is news."""
+        callers = self.to_notify
+        self.to_notify = {}
+        for caller in callers:
+            self._respond(caller)
+
+    def tick(self, now: float) -> None:
+        """Respond to the requests that were held long enough, and free callers and replies."""
+        for caller in list(self._callers.values()):
+            if now - caller.seen_at >= HOLD_S:
+                self._respond(caller)
+            if now - caller.seen_at >= CALLER_IDLE_S:
+                self._drop(caller)
+        self._store_marks()
+
+    # -- requests -----------------------------------------------------------------------------
+
+    def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
+        """See `Host.receive`."""
+        caller = self._callers.get(request.caller) or self._add(request.caller)
+        if caller.respond is not None:  # only its latest request is held
+            self._respond(caller)
+        caller.respond = respond
+        caller.seen_at = self._turns.now
+        if not caller.has_ended:
+            for part in request.parts:
+                self._take_calls(caller, part)
+        if caller.replies or caller.moved or caller.has_ended:
+            self.to_notify[caller] = None
+
+    def stream_of(self, slot: Slot, id: str) -> Stream:
+        """The stream of the caller `id` in a slot. A new one first reads its stored replies."""
+        stream = slot.streams.get(id)
+        if stream is None:
+            stream = Stream(self._callers.get(id) or self._add(id), slot)
+            slot.streams[id] = stream
+            self._load_replies(stream, 0)
+        return stream
+
+    def _add(self, id: str) -> Caller:
+        caller = Caller(id, self._turns.now, serial=self._first_serial)
+        self._callers[id] = caller
+        return caller
+
+    def _take_calls(self, caller: Caller, part: SlotCalls) -> None:
+        slot = self._slots.get(part.slot)
+        if slot is None:
+            # `PROBE` is no slot, but the question whether this host knows notes and placeholders.
+            caller.moved.append(PROBE_KNOWN if part.slot == PROBE else part.slot)
+            return
+        stream = slot.streams.get(caller.id) or self.stream_of(slot, caller.id)
+        freed_bytes = _raise_mark(stream, part.mark)
+        # The commit of the stream's next reply stores the mark anyway. It gets a commit of its own
+        # only if it frees much, or if no reply is to come.
+        if freed_bytes >= CONFIRM_BYTES or not part.calls:
+            self._marks_to_store[stream] = None
+        for call in part.calls:
+            if call.number >= stream.next:
+                stream.arrived[call.number] = call
+            elif call.number == NOTE:
+                self._take_note(stream, call)
+            elif not call.key:  # this is no call, but confirms the reply: see `WireCall`
+                stream.replies.pop(call.number, None)
+            elif call.number in stream.replies:  # the first reply may have been lost
+                _add_reply(stream, call.number, stream.replies[call.number])
+            # Any other copy is of a call in progress, whose reply is still to come.
+        if part.last_message > slot.cursor:
+            self._mail.read_until(slot, part.last_message)
+        self.admit(stream)
+
+    def _take_note(self, stream: Stream, note: WireCall) -> None:
+        """Handle an entry among the calls that is meant for the host, and not for an actor."""
+        if note.method == RECEIPT:
+            _take_receipt(stream, Receipt.unpack(note.payload))
+            self._marks_to_store[stream] = None
+        elif note.method == FIND_RUNS:
+            actors = map(stream.slot.actors.get, pickle.loads(note.payload))
+            keys = [actor.key for actor in actors if actor and actor.run]
+            if keys:
+                _add_reply(stream, NOTE, pickle.dumps(keys, 5))
+
+    def admit(self, stream: Stream) -> None:
+        """Give the next calls of a stream to their actors, unless they still have to wait."""
+        slot = stream.slot
+        caller = stream.caller
+        turns = self._turns
+        # Without the stored replies, a call that an earlier owner has committed would run again.
+        # Without the messages up to `needed`, it would overtake those of its caller.
+        if not stream.loaded or slot.cursor < slot.needed or caller.has_ended:
+            return
+        if stream.next <= stream.receipt.last:  # the calls that a receipt covers never come again
+            stream.next = stream.receipt.next_open(stream.next)
+        while stream.next in stream.arrived:
+            call = stream.arrived.pop(stream.next)
+            stream.next += 1
+            if stream.next <= stream.receipt.last:
+                stream.next = stream.receipt.next_open(stream.next)
+            number, key, method, payload, lost_hosts, keyed, origin = call
+            if not key:  # it only fills a gap in the numbers
+                continue
+            stream.open += 1
+            if number in stream.replies:  # an earlier owner has committed it
+                self.answer(stream, number, stream.replies[number])
+                continue
+            actor = turns.cache.get(slot, key, turns.now)
+            turn = Turn(TurnKind.CALL, actor, number, method, payload, stream, keyed, origin)
+            if lost_hosts >= SUSPICIOUS_AFTER or (caller.id, number) in slot.starts:
+                since = lost_hosts - SUSPICIOUS_AFTER
+                turn.blame = Blame(lost_hosts > 0, suspicious=True, suspected_losses=since)
+            elif lost_hosts > 0:
+                turn.blame = Blame(has_lost_host=True)
+            if method in STOPPING:
+                stop(turns, turn)
+            else:
+                turns.enqueue(turn)
+        if turns.placeholders.waiting:
+            turns.placeholders.wake(stream)
+
+    # -- responses ----------------------------------------------------------------------------
+
+    def answer(self, stream: Stream, number: int, reply: bytes) -> None:
+        """Send the reply to an admitted call with the next response. It must be free to leave the
+        host: rules "output commit" and "confirmed queries"."""
+        stream.open -= 1
+        _subtract_pending(stream, len(reply))
+        if number > stream.mark:
+            stream.replies[number] = reply
+            _add_reply(stream, number, reply)
+            self.to_notify[stream.caller] = None
+
+    def on_ended(self, ids: Iterable[str]) -> None:
+        """Refuse the further calls of these callers, whose sessions have ended, and tell them."""
+        for id in ids:
+            caller = self._callers.get(id)
+            if caller is not None:
+                caller.has_ended = True
+                self.to_notify[caller] = None
+
+    def forget(self, slot: Slot) -> None:
+        """Tell the callers of a forgotten slot to send their calls again, to its next owner."""
+        for stream in slot.streams.values():
+            _subtract_pending(stream, stream.pending_bytes)
+            stream.caller.moved.append(slot.index)
+            self.to_notify[stream.caller] = None
+
+    def _respond(self, caller: Caller) -> None:
+        """Respond to a caller's held request, if any. The replies that do not fit into the response
+        wait for its next request."""
+        respond = caller.respond
+        if respond is None:
+            return
+        caller.respond = None
+        replies = []
+        size = 0
+        for (index, number), reply in caller.replies.items():
+            replies.append((index, number, reply))
+            size += len(reply)
+            if size >= RESPONSE_BYTES:
+                break
+        caller.replies = dict(islice(caller.replies.items(), len(replies), None))
+        caller.reply_bytes -= size
+        caller.serial += 1
+        # A caller that learns of its end gives up its calls, so it first gets all their replies.
+        has_ended = caller.has_ended and not caller.replies
+        moved = caller.moved
+        caller.moved = []
+        respond(HostResponse(caller.serial, named(CallReply, replies), moved, has_ended))
+        was_congested = caller.reply_bytes + size >= MAX_REPLY_BYTES
+        if was_congested and caller.reply_bytes < MAX_REPLY_BYTES:
+            self._turns.scheduler.review()  # the caller's postponed turns may run now
+
+    def _drop(self, caller: Caller) -> None:
+        """Drop a silent caller from memory, unless the host has something that the store lacks."""
+        streams = [
+            slot.streams[caller.id] for slot in self._slots.values() if caller.id in slot.streams
+        ]
+        placeholders = self._turns.placeholders
+        for stream in streams:
+            is_loading = not (stream.loaded or caller.has_ended)
+            has_placeholders = stream in placeholders.passed or stream in placeholders.waiting
+            if stream.open or is_loading or has_placeholders:
+                return
+        del self._callers[caller.id]
+        # If it calls again, it must see a gap in the serial numbers of its responses. It then asks
+        # for any replies that it has missed.
+        self._first_serial = max(self._first_serial, caller.serial + 1)
+        for stream in streams:
+            stream.arrived.clear()
+            del stream.slot.streams[caller.id]
+
+    # -- replies in the store -----------------------------------------------------------------
+
+    def _load_replies(self, stream: Stream, after: int) -> None:
+        then = partial(self._on_replies, stream, after)
+        self._store.load_replies(stream.slot, stream.caller.id, after, then)
+
+    def _on_replies(self, stream: Stream, after: int, page: RepliesPage | None) -> None:
+        if page is None:
+            # The caller's session has ended. Its replies are gone, so nothing shows which calls
+            # have run, and all are refused: rule "low-water mark".
+            self.on_ended([stream.caller.id])
+            self._turns.placeholders.wake(stream)
+            return
+        # The replicas check the range of numbers that the page covers. The last page covers all.
+        last = maxsize - 1 if page.is_last else max(page.commits[-1].numbers)
+        read = "replies", stream.caller.id, after, last
+        self._store.note_read(stream.slot, read, len(page.commits))
+        stream.loaded = page.is_last
+        _raise_mark(stream, page.mark)
+        stream.stored_mark = page.mark
+        self._marks_to_store[stream] = None
+        for commit in page.commits:
+            if RECEIPT_NUMBER in commit.numbers:
+                stream.stored_receipt = Receipt.unpack(commit.replies[0])
+                _take_receipt(stream, stream.stored_receipt)
+                continue
+            stream.last_stored = max(stream.last_stored, *commit.numbers)
+            for number, reply in zip(commit.numbers, commit.replies, strict=True):
+                if number > stream.mark:
+                    stream.replies[number] = reply
+        if stream.loaded:
+            self.admit(stream)
+        else:
+            self._load_replies(stream, last)
+
+    def _store_marks(self) -> None:
+        """Commit the marks and receipts that no reply has taken along, if that lets the store drop
+        replies."""
+        streams = self._marks_to_store
+        self._marks_to_store = {}
+        for stream in streams:
+            frees_replies = stream.stored_mark < min(stream.mark, stream.last_stored)
+            if stream.loaded and self._store.level >= Feature.RECEIPTS:
+                stream.is_receipt_due = _receipt_frees_replies(stream)
+                frees_replies |= stream.is_receipt_due
+            # A further commit would delay the release of a slot that is draining.
+            if frees_replies and not (stream.slot.forgotten or stream.slot.draining):
+                self._store.batch(stream.slot).replies.setdefault(stream, {})  # a row with the mark
+
+
+def _add_reply(stream: Stream, number: int, reply: bytes) -> None:
+    """Have a reply sent, unless it is about to be."""
+    caller = stream.caller
+    name = (stream.slot.index, number)
+    if name not in caller.replies:
+        caller.replies[name] = reply
+        caller.reply_bytes += len(reply)
+
+
+def _subtract_pending(stream: Stream, size: int) -> None:
+    """Stop counting replies as pending, because they are free to leave or are lost."""
+    size = min(size, stream.pending_bytes)  # only the replies of turns that have run were added
+    stream.pending_bytes -= size
+    stream.caller.reply_bytes -= size
+
+
+def _take_receipt(stream: Stream, receipt: Receipt) -> None:
+    """Drop the replies that a receipt covers, and ignore those calls from now on."""
+    if receipt.size > stream.receipt.size:
+        stream.receipt = receipt
+    for by_number in (stream.replies, stream.arrived):
+        for number in list(filter(stream.receipt.covers, by_number)):
+            del by_number[number]
+
+
+def _receipt_frees_replies(stream: Stream) -> bool:
+    """Whether the store may have replies that only the stream's latest receipt covers."""
+    receipt = stream.receipt
+    stored = stream.stored_receipt
+    if receipt.size <= stored.size or stream.mark >= min(receipt.last, stream.last_stored):
+        return False
+    return stream.last_stored > stored.last or any(map(receipt.covers, stored.unanswered))
+
+
+def _raise_mark(stream: Stream, mark: int) -> int:
+    """Drop the replies up to a low-water mark, and ignore those calls from now on. Returns the size
+    of the replies."""
+    if mark <= stream.mark:
+        return 0
+    replies = stream.replies
+    arrived = stream.arrived
+    size = 0
+    numbers: Sequence[int] = range(stream.mark + 1, mark + 1)
+    if len(numbers) > len(replies) + len(arrived):  # the first mark can be in the millions
+        numbers = [number for number in (*replies, *arrived) if number <= mark]
+    for number in numbers:
+        size += len(replies.pop(number, b""))
+        arrived.pop(number, None)
+    stream.mark = mark
+    stream.next = max(stream.next, mark + 1)
+    return size

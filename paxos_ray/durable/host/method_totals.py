@@ -1,0 +1,31 @@
+"""Counts the turns of each method in a host, for its status and its metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_results import Outcome
+
+
+@dataclass(slots=True)
+class MethodTotals:
+    """See `MethodStats`."""
+
+    turns: int = 0
+    errors: int = 0
+    time_s: float = 0.0
+
+
+def count_turn(
+    by_method: Mapping[str, MethodTotals], turn: Turn, outcome: Outcome, time_s: float
+) -> None:
+    """Count a turn that has run for `time_s` seconds. A method that the class lacks is left out,
+    since callers can send any name."""
+    totals = by_method.get(turn.method)
+    if totals is not None:
+        totals.turns += 1
+        totals.time_s += time_s
+        if outcome.error is not None:
+            totals.errors += 1
