@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,7 @@ from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.events import IslandEvent, from_rows
-from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport, confirmed_progress
+from paxos_ray.wire.reports import CitizenReport, Divergence, IslandReport
 from paxos_ray.wire.settings import Autoscale, Limits
 from paxos_ray.wire.urls import redacted_repr
 
@@ -56,7 +56,7 @@ class CitizenStatus:
     - `memory_bytes`, `free_memory_bytes`: the memory of its process, and the memory that is left on
       its node or in its container. None on other systems than Linux.
     - `disk_bytes`, `free_disk_bytes`: the size of the disk that has its files, and the room that is
-      left there. None if the island is not stored, or the citizen runs 0.12 or earlier.
+      left there. None if the island is not stored.
     - `state_file_bytes`: the part of `storage_bytes` that its state file takes; None while its
       whole state is in memory.
     - `conversion`: while it moves its tables from memory to that file, the share that is done.
@@ -295,8 +295,18 @@ class IslandStatus:
         return self.coordinator.pid
 
 
-_STATUS_NAMES = {"node": "node_id", "entries": "log_entries", "heft": "log_heft"}
-"""The fields of `CitizenReport` that have another name in `CitizenStatus`."""
+_NAMES_IN_REPORT = {"node_id": "node", "log_entries": "entries", "log_heft": "heft"}
+_FROM_COORDINATOR = ("seat", "acclimated", "alive")
+
+REPORTED = {
+    each.name: _NAMES_IN_REPORT.get(each.name, each.name)
+    for each in fields(CitizenStatus)
+    if each.name not in _FROM_COORDINATOR
+}
+"""The fields that a citizen reports itself, each with its name in `CitizenReport`.
+
+`CitizenStatus` alone says what users get: this copy and the keys of `--json` follow from it. The
+report needs a declaration of its own, because it is sent by position, in another order."""
 
 
 def seat(government: Government, id: str) -> str:
@@ -312,7 +322,7 @@ def seat(government: Government, id: str) -> str:
 
 def status_from_report(name: str, report: IslandReport) -> IslandStatus:
     """The status of the island `name`, from the report of its coordinator."""
-    progress = confirmed_progress(report)  # coordinators of earlier releases do not confirm it
+    progress = report.progress
     government = progress.government
     answered = {citizen.id: citizen for citizen in report.citizen_reports}
     citizens: tuple[CitizenStatus, ...] = ()
@@ -364,8 +374,9 @@ def _archive(url: str | None, citizens: Iterable[CitizenStatus]) -> ArchiveStatu
         return None
     for citizen in citizens:
         if citizen.archive_lag_s is not None:
-            fields = citizen.archived, citizen.archive_lag_s, citizen.archive_problem
-            return ArchiveStatus(url, *fields)
+            return ArchiveStatus(
+                url, citizen.archived, citizen.archive_lag_s, citizen.archive_problem
+            )
     return ArchiveStatus(url)
 
 
@@ -399,11 +410,8 @@ def _citizen(government: Government, id: str, report: CitizenReport | None) -> C
     if report is None:
         node_id = government.citizens[id].properties.get("node")
         return CitizenStatus(id, own_seat, acclimated, alive=False, node_id=node_id)
-    fields = {_STATUS_NAMES.get(name, name): value for name, value in report._asdict().items()}
-    for name in ("stores", "is_held", "quota_bytes", "is_full", "state_bytes", "object_bytes"):
-        del fields[name]  # they are about the island
-    del fields["catch_up"]  # it is in `underway`
-    return CitizenStatus(seat=own_seat, acclimated=acclimated, alive=True, **fields)
+    reported = {name: getattr(report, source) for name, source in REPORTED.items()}
+    return CitizenStatus(seat=own_seat, acclimated=acclimated, alive=True, **reported)
 
 
 keep_names(__name__)

@@ -53,7 +53,7 @@ class Holdings(NamedTuple):
     - `stateful`: whether its log continues from that state.
     - `seen`: the highest number of a ballot or government that it knows.
     - `retirements`: how often it was asked to retire; it is retired if that is above 0.
-    - `in_pieces`: whether it can send and receive snapshots in pieces.
+    - `in_pieces`: always true; processes of 0.13 and 0.14 still read it.
     - `altered`: how its state differs from the acknowledged one, because a call had another
       outcome in the replay of its log; empty if none had.
     - `restoring`: whether it is the first citizen of an unfinished restore or recovery.
@@ -117,10 +117,9 @@ class Introduction(NamedTuple):
     - `arrived`: whether it has been added to the island.
     - `level`: the highest feature level that it supports.
     - `ray_address`: the address at which to check whether its process lives.
-    - `in_pieces`: whether it can send and receive snapshots in pieces.
+    - `in_pieces`, `hands_over`: always true; coordinators of 0.13 and 0.14 still read them.
     - `line`: where it accepts lines.
-    - `hands_over`: whether it has the method `hand_over`.
-    - `release`: its version of paxos_ray; empty up to 0.6.0. Later ones keep a copy of the events.
+    - `release`: its version of paxos_ray.
     - `has_damage`: see `EventList.has_damage`.
     """
 
@@ -149,8 +148,9 @@ class DeputyReport(NamedTuple):
 
 
 class CitizenReport(NamedTuple):
-    """A citizen's part of `Island.status`. `CitizenStatus` explains the fields; `node`, `entries`
-    and `heft` are its `node_id`, `log_entries` and `log_heft`.
+    """A citizen's part of `Island.status`. `CitizenStatus` explains the fields that it has, too:
+    see `REPORTED` in `island.status`. A new field comes last in both. The others are about the
+    whole island, and `IslandReport` takes them from the citizen that knows best.
 
     `stores` has the `summary` of each group of durable actors by its name, and the `backlog` of the
     messages to objects under an empty name. These are plain values, which any release can read.
@@ -251,8 +251,8 @@ class Progress:
     `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
     accepts lines. `samples` has the fields of each `Sample`, `events` all events, and `environment`
     the fields of the coordinator's `Environment`, if they were asked for. `founder_error` is the
-    error with which a new island's first citizen has failed to start, else empty; releases up to
-    0.7 leave it None. `copied_bytes` says how far the most advanced copy of the state is.
+    error with which a new island's first citizen has failed to start, if it has.
+    `copied_bytes` says how far the most advanced copy of the state is.
     """
 
     republic: str
