@@ -97,7 +97,7 @@ def show_activity(group: ActorsStatus, hosts: Collection[HostActivity], silent: 
     notes = [f"{label}: {count:,}" for label, count in counts.items() if count]
     notes += [f"Runs: {runs_text(group)}"] if group.runs else []
     notes += [f"Work waits: {host.stall}" for host in hosts if host.stall]
-    notes += [f"The host {id} does not answer, or runs a release before 0.8." for id in silent]
+    notes += [f"The host {id} does not answer." for id in silent]
     print_table(f"{group.name}: running turns", turns, notes)
     methods = table("method", "turns", "errors", "mean time", right=(1, 2, 3))
     for method, (ended, errors, time_s) in methods_in(hosts).items():

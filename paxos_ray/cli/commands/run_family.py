@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from sys import maxsize
 from typing import TYPE_CHECKING, Any
 
-import paxos_ray
 from paxos_ray.cli.commands.actor_lookup import key_json
 
 if TYPE_CHECKING:
@@ -17,13 +16,8 @@ _SHOWN_CHILDREN = 10
 
 
 def family_of(run: Run[Any], is_whole: bool) -> Family:
-    """With all children, or with the first ones. It is empty on an island without families."""
-    from paxos_ray.island.viewer import NO_FAMILY  # imported late, to keep `--help` fast
-
-    try:
-        return run._family(maxsize if is_whole else _SHOWN_CHILDREN)  # noqa: SLF001 - of this package
-    except paxos_ray.UpgradeNeeded:
-        return NO_FAMILY
+    """The family of a run: with all children, or with the first ones."""
+    return run._family(maxsize if is_whole else _SHOWN_CHILDREN)  # noqa: SLF001 - of this package
 
 
 def family_lines(family: Family) -> Iterator[str]:

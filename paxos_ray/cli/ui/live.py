@@ -264,9 +264,7 @@ def _overview(name: str, known: Knowledge, most_events: int | None) -> dict[str,
             }
             for event in known.events[-(most_events or 0) :]
         ],
-        "events_problem": known.events_problem,
         "samples": [sample._asdict() for sample in known.samples],
-        "samples_problem": known.samples_problem,
     }
     if status is None:
         return overview
@@ -285,6 +283,4 @@ def _safety(health: str, status: IslandStatus, known: Knowledge, now: float) -> 
     if known.error is not None:
         text = "This page cannot ask the island now. The coordinator itself holds no data."
         return Safety("unknown", "Not known", text)
-    if known.events_problem is not None:
-        return Safety("unknown", "Not known", "This island keeps no events to tell it by.")
     return safety_of(status, known.events, now)

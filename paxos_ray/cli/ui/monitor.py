@@ -38,15 +38,13 @@ class Late(Exception):
 @dataclass(frozen=True)
 class Knowledge:
     """What an island has told last, at the time `seen_at`. If the last attempt has failed, `error`
-    says why. `events_problem` and `samples_problem` say why an island has none of these."""
+    says why."""
 
     status: IslandStatus | None = None
     seen_at: float | None = None
     events: tuple[IslandEvent, ...] = ()
     samples: tuple[Sample, ...] = ()
     error: Exception | None = None
-    events_problem: str | None = None
-    samples_problem: str | None = None
 
 
 class Monitor:
@@ -110,16 +108,9 @@ class Monitor:
 
     def _learn(self, island: Island) -> Knowledge:
         status = island.status(timeout_s=_TIMEOUT_S)
-        known = Knowledge(status, time.time())
-        try:
-            known = replace(known, events=island.events(timeout_s=_TIMEOUT_S))
-        except paxos_ray.UpgradeNeeded as error:
-            known = replace(known, events_problem=f"No events: {error}.")
+        known = Knowledge(status, time.time(), island.events(timeout_s=_TIMEOUT_S))
         samples = self._knowledge.samples  # kept here, as a restarted coordinator has lost them
-        try:
-            since = samples[-1].time if samples else 0.0
-            samples += recent_samples(island, since=since, timeout_s=_TIMEOUT_S)
-        except paxos_ray.UpgradeNeeded as error:
-            return replace(known, samples_problem=f"No charts: {error}.")
+        since = samples[-1].time if samples else 0.0
+        samples += recent_samples(island, since=since, timeout_s=_TIMEOUT_S)
         kept = tuple(sample for sample in samples if samples[-1].time - sample.time <= RECENT_S)
         return replace(known, samples=kept)

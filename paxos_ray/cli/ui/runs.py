@@ -62,7 +62,7 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
         return replace(table, empty=f"This search is not valid: {texts.plain(str(problem))}.")
     try:
         runs, before = request.viewer.runs(request.name, wanted, before, PAGE_ROWS + 1)
-    except (paxos_ray.UnknownMethod, paxos_ray.InvalidArguments):  # from an earlier release
+    except (paxos_ray.UnknownMethod, paxos_ray.InvalidArguments):  # 0.13 lacks some filters
         return replace(table, empty="This search needs a newer paxos_ray: renew the island.")
     if len(runs) > PAGE_ROWS:
         runs = runs[:PAGE_ROWS]

@@ -9,8 +9,6 @@ import pytest
 
 from paxos_ray.cli.commands import run_family
 from paxos_ray.cli.ui import runs
-from paxos_ray.machines.actors.store import ActorStore
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.cli.ui.endpoints import Page
 from tests.durable.families import Node
 
@@ -57,13 +55,3 @@ def test_the_page_links_a_family(shop: Any, root: Any, monkeypatch: Any) -> None
         "key": "text:a",
         "run": "r",
     }
-
-
-def test_a_run_of_an_earlier_release_is_shown_without_a_family(
-    shop: Any, root: Any, program: Any, monkeypatch: Any
-) -> None:
-    monkeypatch.setattr(Feature, "FAMILIES", LEVEL + 1)
-    monkeypatch.delitem(ActorStore._queries, "actors.family")
-    shown = program("runs", "show", "shop", "parents", "a", "r")
-    assert (shown.code, "child:" in shown.out) == (0, False)
-    assert "Children" not in Page(shop).sheet("parents", key="text:a", run="r")

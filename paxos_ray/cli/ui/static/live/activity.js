@@ -4,7 +4,6 @@ import { html } from "../dom.js";
 import { chart } from "./chart.js";
 import { clock, duration, number } from "./format.js";
 import { href } from "./route.js";
-import { notice, prose } from "./symbols.js";
 
 const MIN_SPAN_S = 60;
 const MAX_SPAN_S = 600;
@@ -81,13 +80,11 @@ export function activity(island, route, redraw) {
       ),
       spans(route),
     ),
-    island.samples_problem
-      ? notice("neutral", prose(island.samples_problem))
-      : html(
-          "div",
-          { class: "charts", role: "group", "aria-label": label, tabindex: 0, onkeydown },
-          figures,
-        ),
+    html(
+      "div",
+      { class: "charts", role: "group", "aria-label": label, tabindex: 0, onkeydown },
+      figures,
+    ),
   );
 }
 

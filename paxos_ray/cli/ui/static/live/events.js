@@ -5,7 +5,7 @@ import { html } from "../dom.js";
 import { clock, count, day } from "./format.js";
 import { searchField } from "./objects.js";
 import { href } from "./route.js";
-import { icon, incidentNumber, notice, prose, SEVERITY } from "./symbols.js";
+import { icon, incidentNumber, prose, SEVERITY } from "./symbols.js";
 
 export const eventsView = {
   async load({ island }) {
@@ -44,8 +44,7 @@ export function latestEvents(island) {
   );
 }
 
-function eventList({ events_problem: problem, now }, events) {
-  if (problem) return notice("neutral", prose(problem));
+function eventList({ now }, events) {
   const items = events.toReversed().map(({ id, time, text, severity, incident }) => {
     const { tone, shape } = SEVERITY[severity];
     return html(

@@ -69,7 +69,7 @@ function answer(question, { tone, shape }, word, explanation) {
   );
 }
 
-function recapCard({ id, incidents, events_problem: problem, now }) {
+function recapCard({ id, incidents, now }) {
   const items = incidents
     .slice(-SHOWN_INCIDENTS)
     .map((incident) =>
@@ -101,10 +101,6 @@ function recapCard({ id, incidents, events_problem: problem, now }) {
     ),
     items.length > 0
       ? html("ol", {}, items)
-      : html(
-          "p",
-          { class: "muted" },
-          prose(problem ?? "Nothing has failed in the last ten minutes."),
-        ),
+      : html("p", { class: "muted" }, "Nothing has failed in the last ten minutes."),
   );
 }
