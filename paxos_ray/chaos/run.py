@@ -17,7 +17,7 @@ from paxos_ray.chaos import checks as verdict
 from paxos_ray.chaos.checks import CallHistory, Check, ObservedLog
 from paxos_ray.chaos.client_pool import ClientPool
 from paxos_ray.chaos.driver import Driver
-from paxos_ray.chaos.errors import DriverFailed, FaultRefused, FaultSkipped
+from paxos_ray.chaos.errors import DriverFailed, FaultSkipped
 from paxos_ray.chaos.faults import FAULTS
 from paxos_ray.chaos.pauses import (
     Event,
@@ -37,7 +37,7 @@ from paxos_ray.island.island import Island
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.retry import Deadline
 from paxos_ray.simulation.histories.history import Operation
-from paxos_ray.wire.errors import IslandError, TimedOut, UpgradeNeeded
+from paxos_ray.wire.errors import IslandError, TimedOut
 
 HEAL_S = 180.0
 """How long an island may take to recover from a round of faults, in seconds. On a busy machine,
@@ -54,7 +54,6 @@ _LOG_END_TIMEOUT_S = 90.0
 _END_MARKER_TIMEOUT_S = 30.0
 _UNDO_ATTEMPTS = 3
 _UNDONE_FIRST = ("partition", "oneway")  # undone first: undoing the others may need the network
-_NO_ACTORS = "durable actors need feature level 10, which this island does not have"
 
 
 class Plan(NamedTuple):
@@ -137,11 +136,6 @@ class Chaos:
             raise TimedOut(
                 f"island {island.name!r} is incomplete, so the run did not begin: {problem}"
             )
-        self._has_actors = self._supports_actors()
-        if not self._has_actors:
-            self._plan = plan = _without_hosts(plan)
-            says(f"no transfers and no faults of hosts: {_NO_ACTORS}")
-        self._audit = reviews.audit
         self._began_ns = 0
         self._history = CallHistory(self._name)
         self._log = ObservedLog(self._name)
@@ -164,32 +158,15 @@ class Chaos:
             self._delete_objects()
         return self.findings
 
-    def _supports_actors(self) -> bool:
-        try:
-            with suppress(UnknownObject):
-                self._island.actors(accounts.accounts_name(self._name))
-        except UpgradeNeeded:
-            return False
-        return True
-
     # -- breaking -----------------------------------------------------------------------------
 
     def _run_clients(self) -> None:
         """Run the clients, and inject faults meanwhile."""
-        if self._has_actors:
-            self._progress("starting the hosts of the accounts")
-            try:
-                self._deploy(reviews.ReviewedAccount)
-            except UpgradeNeeded:
-                self._progress("no workflows: they need feature level 12")
-                self._deploy(accounts.Account)
-                self._audit = accounts.audit
+        self._deploy_accounts()
         self._began_ns = time.monotonic_ns()
         per_thread = self._plan.rate / self._plan.clients / (_CALLERS + 1)
         seed, most_s = self._plan.seed, self._plan.seconds + self._plan.extra_s + 3 * HEAL_S
-        load = Load(
-            self._name, seed, _CALLERS, per_thread, self._began_ns, most_s, self._has_actors
-        )
+        load = Load(self._name, seed, _CALLERS, per_thread, self._began_ns, most_s, transfers=True)
         pool = ClientPool(
             self._island, load, self._plan.clients, self._target.own_node_id, self._history
         )
@@ -201,10 +178,11 @@ class Chaos:
             self._progress("waiting for the last calls of the clients")
             pool.end()
 
-    def _deploy(self, cls: type[accounts.Account]) -> None:
+    def _deploy_accounts(self) -> None:
+        self._progress("starting the hosts of the accounts")
         name = accounts.accounts_name(self._name)
         self._target.accounts = self._island.actors(
-            name, cls, hosts=accounts.HOSTS, timeout_s=HEAL_S, progress=False
+            name, reviews.ReviewedAccount, hosts=accounts.HOSTS, timeout_s=HEAL_S, progress=False
         )
 
     def _await_answers(self) -> None:
@@ -212,7 +190,7 @@ class Chaos:
         the clients. Raises `TimedOut`."""
         self._progress("waiting for the clients")
         deadline = Deadline(HEAL_S)
-        while not self._history.answered or (self._has_actors and not self._history.transfers):
+        while not (self._history.answered and self._history.transfers):
             if deadline.expired:
                 raise TimedOut(f"no client was answered in {HEAL_S:g} s; no fault was injected")
             time.sleep(_POLL_INTERVAL_S)
@@ -369,7 +347,7 @@ class Chaos:
             return []
         self._progress("checking the accounts")
         try:
-            return self._audit(self._target.accounts, self._history.transfers.values(), HEAL_S)
+            return reviews.audit(self._target.accounts, self._history.transfers.values(), HEAL_S)
         except IslandError as error:
             self._unhealed.append(f"the accounts could not be read after the run: {error}")
             return []
@@ -389,15 +367,6 @@ class Chaos:
 
     def _elapsed_s(self) -> float:
         return (time.monotonic_ns() - self._began_ns) / 1e9
-
-
-def _without_hosts(plan: Plan) -> Plan:
-    """The plan for an island without durable actors. Raises `FaultRefused` if faults of hosts were
-    chosen, other than as a part of all."""
-    chosen = [kind for kind in plan.kinds if kind in HOST_KINDS]
-    if chosen and not {*KINDS, *HOST_KINDS} <= {*plan.kinds}:
-        raise FaultRefused(f"{', '.join(chosen)}: {_NO_ACTORS}")
-    return plan._replace(kinds=tuple(kind for kind in plan.kinds if kind not in chosen))
 
 
 def _validate(plan: Plan) -> None:

@@ -349,16 +349,6 @@ class Client:
         self.events.orphan(error)
 
     @property
-    def can_end_session(self) -> bool:
-        """Whether the island can end sessions on request."""
-        return True
-
-    @property
-    def calling(self) -> bool:
-        """Whether a call to the coordinator is in progress."""
-        return bool(self._calls.open)
-
-    @property
     def session(self) -> ClientSession | None:
         """The present session; None before the first write, and after a session has ended."""
         return self._calls.session

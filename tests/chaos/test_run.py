@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from paxos_ray.chaos import run
 from paxos_ray.chaos.checks import CallHistory
-from paxos_ray.chaos.errors import FaultRefused
 from paxos_ray.chaos.faults import FAULTS, Undo
 from paxos_ray.chaos.run import Chaos, Plan
-from paxos_ray.chaos.schedule import HOST_KINDS, KINDS, Round, Strike
-from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
+from paxos_ray.chaos.schedule import Round, Strike
+from paxos_ray.wire.errors import TimedOut
 
 
 class FakeIsland:
@@ -28,8 +28,8 @@ class FakeIsland:
     def status(self) -> Any:
         return self
 
-    def actors(self, name: str) -> None:
-        raise UpgradeNeeded("some citizens run an earlier release")
+    def actors(self, *_: object, **options: object) -> None:
+        pass
 
     def objects(self) -> list[str]:
         return self.left
@@ -79,7 +79,9 @@ class FakeClientPool:
         self.island.left.append(self.object)
         if not self.starts:
             raise TimedOut("Ray does not list its nodes")
-        self.history.answered = int(self.answers)
+        if self.answers:
+            self.history.answered = 1
+            self.history.transfers["first"] = Mock()
 
     def end(self) -> None:
         self.island.actions.append("clients ended")
@@ -143,15 +145,3 @@ def test_without_the_log_no_client_starts(
     with pytest.raises(TimedOut):
         make_chaos(actions).run()
     assert actions == []
-
-
-def test_an_island_without_durable_actors_gets_all_other_faults(
-    actions: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(run.faults, "check", lambda *_: None)
-    island: Any = FakeIsland(actions)
-    said: list[str] = []
-    assert Chaos(island, Plan((*KINDS, *HOST_KINDS)), said.append).findings.plan.kinds == KINDS
-    assert said[-1].startswith("no transfers and no faults of hosts")
-    with pytest.raises(FaultRefused, match="host-kill: durable actors need feature level 10"):
-        Chaos(island, Plan(("kill", "host-kill")), said.append)

@@ -24,9 +24,16 @@ from paxos_ray.client.response import Response
 from paxos_ray.core import Position
 from paxos_ray.machines import GAP, OK, Batch, Reply, decode, encode_replies
 from paxos_ray.machines.errors import Malformed, OperationFailed
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import MARK, VERSION, seal, unseal
-from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, TimedOut, WrongVersion
+from paxos_ray.wire.errors import (
+    InvalidArgument,
+    IslandShutDown,
+    TimedOut,
+    UpgradeNeeded,
+    WrongVersion,
+)
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.collector import comes_in_between
@@ -451,3 +458,34 @@ def test_a_repeated_write_gets_more_time_and_ignores_a_late_gap() -> None:
     assert calls.next(CALL_TIMEOUT_S) and not calls.overdue(2.5 * CALL_TIMEOUT_S)
     gap = ClientAnswer(ANSWERED, encode_replies([Reply(GAP, None)]))
     assert calls.repetition_of(late, gap, CALL_TIMEOUT_S) is None
+
+
+def opens_at(level: int) -> bytes:
+    return seal(SessionOpened(Position(1, 1), 60_000, level))
+
+
+def test_nothing_is_written_until_the_level_of_a_stored_island_is_raised(
+    coordinator: Coordinator,
+) -> None:
+    client = Client(RayLink("rome", coordinator), refuse_older=lambda: None)  # type: ignore[arg-type]
+    written = client.write(CALL)
+    coordinator.call("open").set_result(opens_at(OLDEST_SERVED - 1))
+    again = coordinator.call("open", 2)
+    assert "write" not in [name for name, _ in coordinator.asked]
+    coordinator.answers["write"] = lambda _: answer_with(1)
+    coordinator.answers["open"] = lambda: opens_at(OLDEST_SERVED)
+    again.set_result(opens_at(OLDEST_SERVED))
+    assert written.result(SOON_S) == 1
+    client.close(IslandShutDown("the test has ended"))
+
+
+def test_nothing_is_written_to_an_island_that_is_too_old(coordinator: Coordinator) -> None:
+    def refuse() -> None:
+        raise UpgradeNeeded("too old")
+
+    coordinator.answers["open"] = lambda: opens_at(OLDEST_SERVED - 1)
+    client = Client(RayLink("rome", coordinator), refuse)  # type: ignore[arg-type]
+    for call in (client.write, client.read):
+        with pytest.raises(UpgradeNeeded, match="too old"):
+            call(CALL).result(SOON_S)
+    assert "write" not in [name for name, _ in coordinator.asked]
