@@ -54,6 +54,7 @@ from paxos_ray.wire.errors import (
     TimedOut,
 )
 from paxos_ray.wire.messages import ClientAnswer, ReplicaRoster, SessionOpened
+from paxos_ray.wire.requests import ReadLimits
 from paxos_ray.wire.settings import Limits
 from paxos_ray.wire.signing import Credentials
 
@@ -193,7 +194,8 @@ class Client:
     def _in_old_form(self, operation: Operation) -> Operation:
         """A write as an island below `Feature.NAMED_FIELDS` takes it: see `old_forms`."""
         _, method, _ = without_key(operation)
-        if kind_in_name(method) != "actors":  # other clients need not import the store
+        # Other clients need not import the store. A method that is no string fails when it is sent.
+        if not isinstance(method, str) or kind_in_name(method) != "actors":
             return operation
         from paxos_ray.machines.actors.methods.old_forms import for_level
 
@@ -413,7 +415,7 @@ class Client:
             self._close_if(await in_thread(self.link.identify))
         self._dispatch()
         if self._closed is None:
-            self.coordinator.ask("limits", (), self._on_limits)
+            ReadLimits().send(self.coordinator.ask, self._on_limits)
             await self.link.keep_line(self._on_relay_lost)
 
     def _on_limits(self, limits: Any, error: Exception | None) -> None:

@@ -118,8 +118,8 @@ class Environments(Protocol):
     def own(self) -> Environment:
         """The environment of this process."""
 
-    def of_launcher(self, limit_s: float) -> Environment | None:
-        """The environment of the coordinator; None if its release knows no starters."""
+    def of_launcher(self, limit_s: float) -> Environment:
+        """The environment of the coordinator."""
 
     def origin(self, starter: str, limit_s: float) -> Origin | None:
         """The environment of the starter with this id; None if it is gone."""

@@ -14,7 +14,9 @@ from typing import Any, Final
 from typing_extensions import override
 
 from paxos_ray.durable.data.effects import Outgoing
-from paxos_ray.durable.host.slots import Outcome, Turn, TurnKind
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_kinds import TurnKind
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
