@@ -7,7 +7,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray import Limit, LimitStatus, context
-from paxos_ray.durable.host.runs import Runs
+from paxos_ray.durable.host.journal_reads import JournalReads
+from paxos_ray.durable.host.run_mail import RunMail
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, RESUME_RUN
 from tests.durable.gated_jobs import Job, gated, note, start_gated, starts, use
 from tests.support.soon import until
@@ -208,21 +209,21 @@ def test_a_queued_run_is_cancelled_without_beginning(island, force):
 
 
 def test_a_run_begins_if_it_is_admitted_while_its_host_reads_that_it_is_held(island, monkeypatch):
-    on_journal, route, late = Runs._on_journal, Runs._route, []
+    on_journal, route, late = JournalReads._on_journal, RunMail.route, []
 
-    def delay_answer(runs, actor, run, rows, committed, page):
+    def delay_answer(reads, actor, run, rows, committed, page):
         if page.state == BLOCKED:
-            late.append(partial(on_journal, runs, actor, run, rows, committed, page))
+            late.append(partial(on_journal, reads, actor, run, rows, committed, page))
         else:
-            on_journal(runs, actor, run, rows, committed, page)
+            on_journal(reads, actor, run, rows, committed, page)
 
-    def route_first(runs, turn):
-        route(runs, turn)
+    def route_first(mail, turn):
+        route(mail, turn)
         if late and turn.method == RESUME_RUN:
             late.pop()()
 
-    monkeypatch.setattr(Runs, "_on_journal", delay_answer)
-    monkeypatch.setattr(Runs, "_route", route_first)
+    monkeypatch.setattr(JournalReads, "_on_journal", delay_answer)
+    monkeypatch.setattr(RunMail, "route", route_first)
     jobs = island.actors("jobs", Job, max_runs=1)
     jobs["a"].wait.start()
     island.advance(0)

@@ -114,8 +114,9 @@ class Replay:
         run._reaction.sent = []
         seen = Counter[str]()
         for sent in replayed:
-            seen[sent.recipient] += 1
-            if seen[sent.recipient] > recorded[sent.recipient]:
+            recipient = sent.recipient
+            seen[recipient] += 1
+            if seen[recipient] > recorded[recipient]:
                 run._reaction.sent.append(sent)
         for recipient in expected - seen:
             if recipient != EMITTED:
