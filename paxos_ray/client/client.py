@@ -194,8 +194,8 @@ class Client:
     def _in_old_form(self, operation: Operation) -> Operation:
         """A write as an island below `Feature.NAMED_FIELDS` takes it: see `old_forms`."""
         _, method, _ = without_key(operation)
-        # Other clients need not import the store. A method that is no string fails when it is sent.
-        if not isinstance(method, str) or kind_in_name(method) != "actors":
+        # A method that is no string fails later, when it is encoded.
+        if kind_in_name(str(method)) != "actors":  # other clients need not import the store
             return operation
         from paxos_ray.machines.actors.methods.old_forms import for_level
 
