@@ -62,7 +62,9 @@ class Pair:
                 if isinstance(unseal(reply), Received):
                     break
         number = self.a.freeze()
-        self.b.restore(OWNER, 0, until(lambda: self.a.fetch(number)))
+        self.b.restore(
+            OWNER, 0, until(lambda: isinstance(pieces := self.a.fetch(number), list) and pieces)
+        )
         until(lambda: self.b.testify(None).stateful)
         return unseal(request)
 

@@ -65,7 +65,8 @@ def test_an_island_is_not_recovered_without_room_for_its_state(
     """Otherwise the survivors' files would be deleted, and the state be in memory only."""
     old = CitizenEndpoints(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
     number = old.freeze()
-    initial = InitialState(until(lambda: old.fetch(number)), (), 1_000_000)
+    pieces = until(lambda: isinstance(answer := old.fetch(number), list) and answer)
+    initial = InitialState(pieces, (), 1_000_000)
     monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
     identity = Identity("founder", "old+1", "old+1", founder=True)
     with pytest.raises(StorageError, match="the disk is full"):
