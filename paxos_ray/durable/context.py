@@ -302,10 +302,9 @@ class ActorContext(CallingContext):
             if name in self._invocation.active_timers:
                 self._timer_orders[name] = TimerOrder(name, CANCEL)
 
-    # -- for handles and the host -------------------------------------------------------------
+    # -- for handles, as `CallingContext` documents, and for the host ---------------------------
 
     def _add_message(self, message: Message) -> None:
-        """Add a message. Raises `TooManyMessages`, `InvalidArgument`, `TooLarge`."""
         self._check_message(message)
         with self._lock:
             if not self._has_room_in(message.store, message.size):
@@ -315,27 +314,23 @@ class ActorContext(CallingContext):
             self._sent_messages.append(Outgoing(message.operation, message.delay_ms, message.size))
 
     def _id_for(self, call: Call) -> str:
-        """A new id for a call of a handle. Each run of the method gets the same ones."""
         return self._new_id(digest_of(call))
 
     def _new_id(self, subject: str) -> str:
+        """The next id for calls with this digest. Equal calls are told apart by their number."""
         with self._lock:
             count = self._ids.get(subject, 0) + 1
             self._ids[subject] = count
         return blake2b(f"{self.call_id} {subject} {count}".encode(), digest_size=16).hexdigest()
 
     def _is_of(self, island: str, actor: ActorName | None) -> bool:
-        """Whether the given actor is this actor."""
         own_name = self._group.name, self._invocation.actor_key
         return island == self._group.island.name and actor == own_name
 
     def _is_timer_of(self, island: str, actor: ActorName) -> bool:
-        """Whether the given actor is this actor, and one of its timers has called this method."""
         return self._invocation.timer is not None and self._is_of(island, actor)
 
     def _handles_failures_of(self, island: str, actor: ActorName) -> bool:
-        """Whether the given actor is this actor, and a workflow names this method as its
-        `on_failure`."""
         handlers = map(failure_handler, self._group.functions.values())
         method = self._invocation.method
         return bool(method) and self._is_of(island, actor) and method in handlers
@@ -408,8 +403,6 @@ class ActorContext(CallingContext):
     def _note_call(
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
-        """Note a call of another actor, for `_current_wait`. It has no `target` if it does not wait
-        for that actor's turns. Returns its origin. Raises `NestedCall`, `TurnCancelled`."""
         invocation = self._invocation
         if target is not None and is_concurrent(self._group.functions.get(invocation.method)):
             if self._why_closed:  # so it is the query, and no constructor or migration
@@ -436,14 +429,11 @@ class ActorContext(CallingContext):
         return Awaited(self._invocation.id, targets)
 
     def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
-        """Note a wait for the end or the output of a run, for `_awaited_actors`."""
         if island == self._group.island.name and not self._is_of(island, target):
             self._waits[wait] = target
             wait.add_done_callback(self._waits.pop)
 
     def _note_grant(self, handle: GrantingHandle, token: int) -> None:
-        """Note that the method has acquired a lock or permits, without a lease or a `with`
-        block."""
         self._grants[handle.name] = handle, token
 
     def _warn_of_grants(self, name: str) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxos_ray.durable import workflow_contexts
+from paxos_ray.durable.workflow_contexts import checkpoints
 from tests.durable.runs import ignores_unheard_errors
 from tests.support.soon import SOON_S
 
@@ -33,7 +33,7 @@ def test_a_step_that_ignores_its_checkpoint_repeats_no_call(start):
 
 
 def test_a_checkpoint_has_a_limit_for_the_calls_before_it(start, monkeypatch):
-    monkeypatch.setattr(workflow_contexts.step, "MAX_CHECKPOINT_CALLS", 2)
+    monkeypatch.setattr(checkpoints, "MAX_CHECKPOINT_CALLS", 2)
     run = start("""
         def add():
             for amount in (1, 1, 2, 3):

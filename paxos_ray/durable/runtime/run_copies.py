@@ -26,6 +26,7 @@ from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_
 from paxos_ray.durable.runtime.log_records import muted
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.trials import after_migration, with_changes
+from paxos_ray.durable.states.state_copies import StateCopier
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import BEGIN
@@ -155,7 +156,9 @@ class RunCopies:
 
         token = current_context.set(loaded.context)  # it says which version is pickled
         try:
-            state = runner.code.pack_copy(loaded.instance.object, reduce, self._most_bytes)
+            state = StateCopier(
+                runner.code, loaded.instance.object, reduce, self._most_bytes
+            ).pack()
             _try_loading(runner, state)
             items = copier.changes()
             size = len(state) + sum(size_of(each.keys, each.items) for each in items)

@@ -29,7 +29,7 @@ from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.awaited_runs import admit_awaited
 from paxos_ray.durable.runtime.circles import SUSPECT_AFTER_S, circle_error, find_circle
-from paxos_ray.durable.runtime.detached import DetachedSteps
+from paxos_ray.durable.runtime.detached_steps import DetachedSteps
 from paxos_ray.durable.runtime.earlier_code import IMPORT_WAIT_S, EarlierCode
 from paxos_ray.durable.runtime.failure_log import FailureLog
 from paxos_ray.durable.runtime.hints import Hints

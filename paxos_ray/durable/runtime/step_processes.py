@@ -25,6 +25,12 @@ IDLE_SWEEP_MS: Final = 30_000
 """How often the processes are listed while none is known. An attempt may have come and gone between
 two sweeps, or an old host may have created its process late."""
 
+OTHER_FILES: Final = "paxos_ray.other_files"
+"""The `error_type` of an attempt that has not begun, since its node lacks the pinned code."""
+
+NO_IMPORT: Final = "paxos_ray.no_import"
+"""The `error_type` of an attempt that has not begun, since its application cannot be imported."""
+
 
 class StepJob(NamedTuple):
     """All that a process needs for an attempt at the `step` with this key, in the actors called

@@ -9,35 +9,37 @@ from paxos_ray.machines.actors.schema.holders import holder_of_run
 
 
 class ContextOfRun(ActorContext):
-    """What the contexts of a method and of its steps have in common."""
+    """The base of the contexts of a workflow's method and of its steps. Either can start other
+    runs. The calling run is then their *parent*, and also their *holder*, for which the store
+    retains them as long as it may ask for their results."""
 
-    __slots__ = ("_holds", "run_id")
+    __slots__ = ("_is_holder", "run_id")
 
-    _holds: bool  # a run whose journal has version 1 does not
+    _is_holder: bool
+    """False for a run with a journal of version 1, for which nothing is retained."""
     run_id: str
 
     @property
     def _cause_id(self) -> str:
+        # A run that a timer has started has the id of the timer's message.
         return self.run_id
 
     def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
-        """See `CallingContext._warn_of_own_start`."""
         if id == self.run_id and self._is_of(island, actor):
             self._group.warn(text)
 
     def _holder_on(self, island: str) -> str:
-        """See `CallingContext._holder_on`."""
-        if not self._holds or island != self._group.island.name:
+        if not self._is_holder or island != self._group.island.name:
             return ""
         return holder_of_run(self._group.id, self._invocation.actor_key, self.run_id)
 
     def _parent_on(self, island: str) -> Parent | None:
-        """See `CallingContext._parent_on`."""
         if island != self._group.island.name:
             return None
         return Parent(self._group.name, self._invocation.actor_key, self.run_id, self._is_cleanup)
 
     @property
     def _is_cleanup(self) -> bool:
-        """See `Parent`."""
+        """Whether the code cleans up after a cancellation, or undoes a step. The store records that
+        for the runs that it starts: see `Parent`."""
         raise NotImplementedError

@@ -1,4 +1,9 @@
-"""The value of `RunContext.draft`."""
+"""The value of `RunContext.draft`, with which a method takes back the output of some steps.
+
+A step may stream output, such as the answer of a model, that the method later rejects. Followers
+have read it by then, so it cannot be deleted. A *replacement* tells them that the output of a step
+is void, and gives them other values in its place. `workflows.drafts` applies it.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +23,15 @@ class Draft:
         self._group = group
         self._execution = execution
         self._steps = steps
-        self._number = execution.drafts.opened
-        self._has_sent = False
+        self._number = execution.drafts.opened  # names the draft if it has no step
+        self._has_replaced = False
 
     @property
     def has_output(self) -> bool:
         """Whether followers have output of the draft's steps that was not replaced."""
-        return not self._has_sent and any(map(self._execution.drafts.has_own_output, self._steps))
+        return not self._has_replaced and any(
+            map(self._execution.drafts.has_own_output, self._steps)
+        )
 
     def replace(self, *values: Any) -> None:
         """Reset the output of the draft's steps, and emit these values in its place."""
@@ -37,12 +44,20 @@ class Draft:
                     f"cannot replace the output of the step {step.target.name}, which {why}"
                 )
         payloads = tuple(self._group.pack_arguments("emit", (value,)) for value in values)
-        replacements = [
-            Replacement(step.key, step.begun, payloads if step is self._steps[-1] else ())
+        for replacement in self._replacements(payloads):
+            # What followers have is known only as of the last commit. So once this draft has sent a
+            # replacement, all further ones are sent, and the commit leaves out needless ones.
+            if self._has_replaced or execution.drafts.is_needed(replacement):
+                execution.replace_output(replacement)
+                self._has_replaced = True
+
+    def _replacements(self, payloads: tuple[bytes, ...]) -> list[Replacement]:
+        """One for each step, of which the last gets the new values. Without a step, these become
+        the method's own output."""
+        if not self._steps:
+            return [Replacement(str(self._number), 0, payloads, is_for_method=True)]
+        last = self._steps[-1]
+        return [
+            Replacement(step.key, step.begun, payloads if step is last else ())
             for step in self._steps
         ]
-        for each in replacements or [Replacement(str(self._number), 0, payloads, True)]:
-            # After another replacement, only the commit can tell whether this one is needed.
-            if self._has_sent or execution.drafts.is_needed(each):
-                execution.replace_output(each)
-                self._has_sent = True

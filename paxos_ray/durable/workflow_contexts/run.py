@@ -1,4 +1,10 @@
-"""The context of a workflow's method."""
+"""The context of a workflow's method.
+
+The method runs again in each replay, and must then take the same path. So nothing here reads a
+clock or draws a real random number. The time comes from the entries of the journal, and random
+numbers and UUIDs from the seed in its first entry. Messages and output go to the run's `Execution`,
+which passes them on only if the journal does not have them yet.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +60,7 @@ class RunContext(ContextOfRun):
     ) -> None:
         super().__init__(group, invocation)
         self._execution = execution
-        self._holds = execution.version >= Version.HOLDERS
+        self._is_holder = execution.version >= Version.HOLDERS
         self._uuids = 0
         self._random: Random | None = None
         self.run_id = run_id
@@ -103,6 +109,7 @@ class RunContext(ContextOfRun):
         returned at once. Limit the wait with `asyncio.timeout`."""
         self._execution.check_loop()
         task: Any = asyncio.current_task()
+        # Whether the call has a task of its own, as in `asyncio.create_task(context().receive(…))`.
         is_whole_task = getattr(task.get_coro(), "cr_code", None) is RunContext.receive.__code__
         return await self._execution.receive(text("a signal's name", name), is_whole_task)
 
@@ -180,8 +187,11 @@ class RunContext(ContextOfRun):
         context().patched("check first") or context().key in {"order 17", "order 18"}`."""
         return self._execution.patched(text("a patch's name", name))
 
+    # -- for handles ----------------------------------------------------------------------------
+
     def _check_open(self) -> None:
-        """Nobody sees the error in a generator that is closed after the run's end."""
+        # A generator that the method has left open is closed after the run's end. Nobody would see
+        # the error if its `finally` block sends a message, so there is a warning, too.
         self._execution.warn_in_open_generator()
         super()._check_open()
 
@@ -192,24 +202,27 @@ class RunContext(ContextOfRun):
         target, method = recipient_of(message.operation)
         outgoing = Outgoing(message.operation, message.delay_ms, message.size)
         execution = self._execution
+        # The journal has the recipient and a digest of the call, by which a replay recognises the
+        # message, and does not send it again.
         seen = Seen()
         digest = digest_of(message.call, execution.version, seen)
         recipient = f"{target}.{method}:{digest}"
         execution.send(recipient, outgoing)
+        # Some arguments count in the digest only by their type. Their contents are checked apart.
         if seen.by_type and message.call and execution.reads_contents:
             execution.arguments.add_message(recipient, message.call)
 
     def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
-        """See `CallingContext._warn_of_own_start`."""
         if not self._execution.is_replaying:
             super()._warn_of_own_start(island, actor, id, text)
 
     def _id_for(self, call: Call) -> str:
-        """See `ActorContext._id_for`."""
+        # A run keeps the kind of digest with which its journal has begun.
         return self._new_id(digest_of(call, self._execution.version))
 
     def _id_for_run(self, call: Call, group: str) -> str:
-        """See `CallingContext._id_for_run`. It skips the ids that a retry has given up."""
+        """A retry from an earlier step may have undone a start. When the method gets there again,
+        it must start a new run instead of finding the old one, so such ids are skipped."""
         id = self._id_for(call)
         execution = self._execution
         while execution.undone_starts:

@@ -1,21 +1,30 @@
-"""The context of a step, with its output and its checkpoints."""
+"""The context of a step, with its output and its checkpoints.
+
+Both are *reported* as entries, to the step's host or to its own process if it is detached, which
+commits them in their order. `emit` does not wait for that, but `checkpoint` does. So a checkpoint
+that has returned implies that all earlier output is durable.
+
+When a step runs again, followers are normally told that its earlier output is void. But an attempt
+that goes on from a checkpoint will not emit that part again. So its first output says how many of
+the earlier values to *keep*.
+
+On a full island, output and writes wait in the process instead of failing the step, and its outcome
+waits for both: rule "steps wait for room".
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import pickle
 import threading
 from _thread import start_new_thread
 from collections.abc import Callable
 from concurrent.futures import Future
 from datetime import UTC, datetime
 from functools import partial
-from hashlib import blake2b
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from paxos_ray.client.home import AtHome
 from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
@@ -23,7 +32,8 @@ from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.workflow_contexts.step_calls import MAX_KEYS, StepCalls
+from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint, pickle_value, value_digest
+from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,
     KEEP,
@@ -36,10 +46,8 @@ from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.run_rows import MAX_RUN_BYTES
 from paxos_ray.machines.actors.schema.step_rows import AttemptView, with_digest
-from paxos_ray.machines.classes.call_digest import content_digest
 from paxos_ray.machines.errors import (
     DoNotRetry,
-    InvalidArguments,
     TooLarge,
     TurnCancelled,
     format_error,
@@ -49,24 +57,13 @@ from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import ProcessForked
 
-MAX_CHECKPOINT_BYTES: Final = 1 << 20
-
-MAX_CHECKPOINT_CALLS: Final = 2 * MAX_KEYS
-"""The most different calls and starts that a checkpoint counts, over all attempts."""
-
 _CHECK_INTERVAL_S: Final = 0.05
+"""How often a step that waits for the commit of its checkpoint looks whether it was stopped."""
+
 _MAX_PAUSE_S: Final = 1e9
 
 _first_use = threading.RLock()
-
-
-class _Checkpoint(NamedTuple):
-    """A step's checkpoint, stored as a plain tuple. It counts equal `calls`, and `outputs`."""
-
-    payload: bytes
-    generation: int
-    calls: dict[str, int] | None = None
-    outputs: int | None = None
+"""Guards the parts of contexts that are made at their first use."""
 
 
 class StepGroup(ActorGroup, Protocol):
@@ -75,9 +72,10 @@ class StepGroup(ActorGroup, Protocol):
     code: ActorClass
 
 
-class _Room(NamedTuple):
-    """What the output and the writes of an attempt need to wait for room. Methods of its context
-    would form a cycle, which keeps the step's large values in memory."""
+class _RoomCallbacks(NamedTuple):
+    """The functions that the waiting output and the waiting writes of an attempt call. The context
+    owns both, so its own methods would form a cycle, which keeps the step's large values in
+    memory."""
 
     group: StepGroup
     attempt: Attempt
@@ -93,8 +91,8 @@ class _Room(NamedTuple):
         return self.attempt.is_over or self.group.island._client.closed  # noqa: SLF001
 
     def gives_up(self) -> bool:
-        """Whether the attempt stops waiting for room: see `is_over`. Without its writes, the
-        attempt counts as cancelled, whatever it returns."""
+        """Whether the attempt stops waiting for room, since it `is_over`. Its writes are lost then,
+        so it counts as cancelled, whatever it returns."""
         if self.is_over():
             self.attempt.has_noticed = True
         return self.attempt.has_noticed
@@ -105,7 +103,7 @@ class StepContext(StepCalls):
     no timers, and its messages leave at once."""
 
     __slots__ = (
-        *("_checkpoint", "_is_rewound", "_loop", "_outputs"),
+        *("_checkpoint", "_loop", "_must_send_keep", "_outputs"),
         *("_pid", "_report", "_saving", "_unsent", "_writes"),
     )
 
@@ -121,14 +119,19 @@ class StepContext(StepCalls):
     ) -> None:
         super().__init__(group, invocation, attempt)
         self._report = report
-        self._checkpoint: bytes | None = None  # None until it is read or saved
-        self._outputs: int | None = 0  # those that count; None after a checkpoint that lacks it
-        self._is_rewound = False  # it goes on from a checkpoint, and has emitted nothing since
-        self._saving = threading.Lock()
         self._pid = os.getpid()
-        self._loop: asyncio.AbstractEventLoop | None = None  # that of a coroutine step
-        self._unsent: WaitingOutput | None = None  # both are made at their first use
-        self._writes: WaitingWrites | None = None
+        self._checkpoint: bytes | None = None
+        """The last checkpoint, packed. Empty if there is none, and None until that is known."""
+        self._saving = threading.Lock()  # one checkpoint at a time
+        self._outputs: int | None = 0
+        """The number of the step's values that are valid, for its next checkpoint. None if it goes
+        on from a checkpoint of an earlier release, which lacks that number."""
+        self._must_send_keep = False
+        """Whether the attempt goes on from a checkpoint, and has emitted nothing since."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The event loop of a coroutine step, which must not block. `StepRunner` sets it."""
+        self._unsent: WaitingOutput | None = None  # made when the island is first found full
+        self._writes: WaitingWrites | None = None  # made for the first write
         self._why_closed = "a step is not part of a turn. Do that in the workflow's method"
         self.run_id = run_id
         """The id of the step's run."""
@@ -183,38 +186,38 @@ class StepContext(StepCalls):
         self._bytes += ITEM_BYTES + len(payload)
         if self._bytes > MAX_RUN_BYTES:
             raise TooLarge(f"a run can emit {MAX_RUN_BYTES >> 20} MiB")
-        if self._is_rewound:
+        if self._must_send_keep:
             with self._lock:  # the output of another thread must not overtake this one
-                if self._is_rewound:
+                if self._must_send_keep:
                     client = self._group.island._client  # noqa: SLF001 - of this package
                     payload = pack_arguments(client, "emit", (value,), {KEEP: self._outputs})
                 self._add_output(payload)
-                self._is_rewound = False
+                self._must_send_keep = False
         else:
             self._add_output(payload)
         if self._outputs is not None:
             self._outputs += 1
         if self._unsent is not None:
             is_kept = self._unsent.pass_on(self._loop)
-            if not is_kept:
+            if not is_kept:  # the attempt was stopped while its output waited for room
                 self._attempt.has_noticed = True
                 raise self._cancellation()
 
     def _add_output(self, payload: bytes) -> None:
+        """Report a value, or queue it. Once one has had to wait, all take the queue, in order."""
         if self._unsent is None and OVER_QUOTA not in self._group.full():
             self._report(self._attempt, Entry(OUTPUT, payload=payload))
             return
         with _first_use:
             if self._unsent is None:
-                room = _Room(self._group, self._attempt, self._report)
+                room = _RoomCallbacks(self._group, self._attempt, self._report)
                 self._unsent = WaitingOutput(room.add_output, room.is_full, room.is_over)
         self._unsent.add(payload)
 
     def _waiting_writes(self) -> WaitingWrites:
-        """For clients: the step's unanswered writes."""
         with _first_use:
             if self._writes is None:
-                room = _Room(self._group, self._attempt, self._report)
+                room = _RoomCallbacks(self._group, self._attempt, self._report)
                 self._writes = WaitingWrites(room.is_full, room.gives_up)
         return self._writes
 
@@ -222,7 +225,7 @@ class StepContext(StepCalls):
         """Whether the step's outcome must wait, or some of its output or of its writes would be
         lost."""
         if self._writes is not None and self._writes.may_be_waiting:
-            return not _Room(self._group, self._attempt, self._report).gives_up()
+            return not _RoomCallbacks(self._group, self._attempt, self._report).gives_up()
         return self._unsent is not None and self._unsent.is_waiting()
 
     @property
@@ -241,14 +244,14 @@ class StepContext(StepCalls):
             self._checkpoint = b"" if attempt.number == 1 else self._read_checkpoint()
         if not self._checkpoint:
             return None
-        payload, generation, calls, outputs = _Checkpoint(*pickle.loads(self._checkpoint)[:4])
-        self._count_calls(calls or {})
+        checkpoint = Checkpoint.unpack(self._checkpoint)
+        self._count_calls(checkpoint.calls or {})
         if is_first_read:
             with self._lock:
-                self._outputs = outputs
-                self._is_rewound = outputs is not None
+                self._outputs = checkpoint.outputs
+                self._must_send_keep = checkpoint.outputs is not None
         try:
-            return self._group.code.load_value(payload, generation)
+            return self._group.code.load_value(checkpoint.payload, checkpoint.generation)
         except Exception as error:
             raise DoNotRetry(
                 f"the checkpoint of the step {attempt.method} cannot be loaded: "
@@ -271,32 +274,15 @@ class StepContext(StepCalls):
         `ProcessForked`."""
         self._check_process()
         packed = self._pack_checkpoint(value)
-        if threading.current_thread() is not threading.main_thread():
+        if threading.current_thread() is threading.main_thread():
+            # A signal handler can interrupt this thread, and save a checkpoint, too. If the thread
+            # held a lock then, the handler would wait for ever.
+            _call_in_new_thread(partial(self._save, packed))
+        else:
             self._save(packed)
-            return
-        # A signal handler can interrupt this thread, and save too. So it must hold no lock, not
-        # even those with which `threading` and executors start a thread.
-        outcome: Future[None] = Future()
-
-        def save() -> None:
-            try:
-                self._save(packed)
-            except BaseException as error:  # noqa: BLE001 - the caller gets it
-                outcome.set_exception(error)
-            else:
-                outcome.set_result(None)
-
-        start_new_thread(save, ())
-        outcome.result()
-
-    def _check_process(self) -> None:
-        if os.getpid() != self._pid:
-            raise ProcessForked(
-                "a forked process cannot emit or save checkpoints: pass the values to the step's "
-                "own process"
-            )
 
     def _save(self, packed: bytes) -> None:
+        """Report a checkpoint behind all earlier output, and wait for its commit."""
         is_saved = threading.Event()
         with self._saving:
             if self._unsent is not None:
@@ -310,33 +296,13 @@ class StepContext(StepCalls):
 
     def _pack_checkpoint(self, value: Any) -> bytes:
         code = self._group.code
-        try:
-            payload = code.pack_value(value)
-        except Exception as error:
-            why = f"the checkpoint cannot be pickled: {format_error(error)}"
-            raise InvalidArguments(why) from error
-        if len(payload) > MAX_CHECKPOINT_BYTES:
-            raise TooLarge(
-                f"the checkpoint has {len(payload):,} bytes, and the limit is "
-                f"{MAX_CHECKPOINT_BYTES:,}. Save the data in a file or a large_map, and its "
-                "name as the checkpoint"
-            )
+        payload = pickle_value(code, value)
         with self._lock:
             calls = dict(self._ids)
-        if len(calls) > MAX_CHECKPOINT_CALLS:
-            raise TooLarge(
-                f"a checkpoint can follow {MAX_CHECKPOINT_CALLS:,} different calls that get "
-                "idempotency keys or start runs: use several steps"
-            )
-        packed = pickle.dumps((payload, code.generation, calls, self._outputs), 5)
+        packed = Checkpoint(payload, code.generation, calls, self._outputs).pack()
         if not self._attempt.is_detached:
             return packed
-        try:
-            with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
-                digest = content_digest("", ([], {}), (value,), {})
-        except Exception:  # noqa: BLE001 - it can be pickled, but not be compared
-            digest = blake2b(payload).digest()
-        return with_digest(packed, digest)
+        return with_digest(packed, value_digest(code, value, payload))
 
     def _count_calls(self, calls: dict[str, int]) -> None:
         """Equal calls are told apart by their number, so those before a checkpoint must count."""
@@ -345,21 +311,27 @@ class StepContext(StepCalls):
                 self._ids[subject] = max(count, self._ids.get(subject, 0))
 
     def _read_checkpoint(self) -> bytes:
+        """The step's checkpoint from the store; empty if it has none. Raises `TurnCancelled`."""
         attempt = self._attempt
+        client = self._group.island._client  # noqa: SLF001 - of this package
+        ask = StoreReader(self._group.name, partial(call_store, client, limit_s=None))
         step = self._invocation.actor_key, self.run_id, attempt.step.tag
-        packed = self._ask(Store.last_checkpoint, *step)
-        if not packed:  # a stopped attempt must not start over
-            if attempt.is_detached:  # its process learns of that only now and then
-                view = AttemptView.parse(self._ask(Store.attempt, (*step, attempt.number)))
+        packed = ask(Store.last_checkpoint, *step)
+        # The checkpoint may be missing because the step was stopped. Then it must not start over.
+        if not packed:
+            if attempt.is_detached:  # its process learns of a stop only now and then
+                view = AttemptView.parse(ask(Store.attempt, (*step, attempt.number)))
                 if view is None or view.record.stop_ms:
                     attempt.has_noticed = True
             self._check_wanted()
         return packed
 
-    @property
-    def _ask(self) -> StoreReader:
-        client = self._group.island._client  # noqa: SLF001 - of this package
-        return StoreReader(self._group.name, partial(call_store, client, limit_s=None))
+    def _check_process(self) -> None:
+        if os.getpid() != self._pid:
+            raise ProcessForked(
+                "a forked process cannot emit or save checkpoints: pass the values to the step's "
+                "own process"
+            )
 
     def _check_wanted(self) -> None:
         if self.is_cancelled:
@@ -367,6 +339,23 @@ class StepContext(StepCalls):
 
     def _cancellation(self) -> TurnCancelled:
         return TurnCancelled(f"the step {self._attempt.method} has ended or was cancelled")
+
+
+def _call_in_new_thread(function: Callable[[], None]) -> None:
+    """Call a function in another thread, and wait for it. `threading` and executors would take a
+    lock to start that thread."""
+    outcome: Future[None] = Future()
+
+    def call() -> None:
+        try:
+            function()
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            outcome.set_exception(error)
+        else:
+            outcome.set_result(None)
+
+    start_new_thread(call, ())
+    outcome.result()
 
 
 keep_names(__name__)

@@ -1,4 +1,12 @@
-"""What handles and clients ask of a step: the keys of its calls, and whom it waits for."""
+"""The answers of a step's context to handles and clients. `CallingStep` documents the questions.
+
+A step may run again, and its calls must still be applied only once. So each gets an idempotency key
+from the step's `call_id`, a digest of the call, and the number of equal calls that the attempt has
+made before. A later attempt that makes the same calls gets the same keys, and so the same results.
+
+The context also notes the runs and actors that the attempt waits for, its *callees*. Hosts use this
+to find actors that wait for each other, and to let an undo wait for work that still goes on.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +44,13 @@ from paxos_ray.machines.errors import (
 MAX_KEYS: Final = 10_000
 """The most idempotency keys of one attempt at a step. All calls of an island share their room."""
 
-
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
+"""How long a key lasts that no step retains: a day."""
 
 
 class StepCalls(ContextOfRun, CallingStep):
-    """The part of `StepContext` that concerns the calls of one attempt."""
+    """The part of `StepContext` that concerns the calls of one attempt. That class adds what the
+    step's function itself uses: output, checkpoints and pauses."""
 
     __slots__ = ("_attempt", "_queries")
 
@@ -49,7 +58,7 @@ class StepCalls(ContextOfRun, CallingStep):
         super().__init__(group, invocation)
         self._attempt = attempt
         self._queries: set[Response[Any]] = set()  # those among its unanswered calls
-        self._holds = attempt.step.holds
+        self._is_holder = attempt.step.holds
 
     @property
     def is_cancelled(self) -> bool:
@@ -64,22 +73,19 @@ class StepCalls(ContextOfRun, CallingStep):
         step = self._attempt.step
         return step.is_cleanup or step.options.undo
 
+    # -- calls that must be applied once --------------------------------------------------------
+
     def _keeps_waiting(self) -> bool:
-        """For responses: whether to wait through an outage. A stopped attempt does so for its
-        grace, to have a late outcome."""
+        # Even a stopped attempt waits during its grace, so that it gets a late outcome.
         return not (self._attempt.is_abandoned and self.is_cancelled)
 
     def _may_repeat(self) -> bool:
-        """For clients: whether to repeat a call whose session has ended. After the attempt's end,
-        the call's key may have been freed."""
-        if self.is_cancelled:
+        if self.is_cancelled:  # the call's key may have been freed by now
             return False
         self._attempt.step.is_new = False  # its keys must stay, since the first copy may be late
         return True
 
     def _key_for_call(self, call: Call) -> IdempotencyKey | None:
-        """For handles: the idempotency key of the step's next call that is like this one. Raises
-        `TooLarge`."""
         if not self._attempt.step.options.idempotency_keys:
             return None
         if len(self._attempt.keys) >= MAX_KEYS:
@@ -87,36 +93,20 @@ class StepCalls(ContextOfRun, CallingStep):
                 f"a step can make {MAX_KEYS:,} calls that get idempotency keys: use several steps, "
                 "or step.options(idempotency_keys=False)"
             )
-        holder = self._holder_on(self._group.island.name)
-        holder += holder and self._attempt.step.tag
+        holder = self._step_holder_on(self._group.island.name)
         return IdempotencyKey(
             with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )
 
-    def _failed_children_on(self, island: str) -> FailedChildren | None:
-        """For a wait that has found a failed run on an island; None if it must not retry that."""
-        parent = self._parent_on(island)
-        attempt = self._attempt
-        if parent is None or attempt.is_over:
-            return None
-        with self._lock:
-            if attempt.failed_children is None:
-                ids = self._ids
-                # Only a cancellation gives up the earlier children. An undo may retry them.
-                parent = parent._replace(is_cleanup=attempt.step.is_cleanup)
-                attempt.failed_children = FailedChildren(parent, lambda: sum(ids.copy().values()))
-        children: FailedChildren = attempt.failed_children
-        return children
-
     def _step_holder_on(self, island: str) -> str:
-        """See `CallingContext._step_holder_on`."""
-        holder = self._holder_on(island)
-        return holder and holder + self._attempt.step.tag
+        of_run = self._holder_on(island)
+        return of_run + self._attempt.step.tag if of_run else ""
 
     def _id_for(self, call: Call) -> str:
-        """See `ActorContext._id_for`. A function may make other calls when it runs again, so all of
-        their arguments count. Raises `TurnCancelled`."""
-        if self._attempt.is_replaced:  # it might undo calls that the next attempt takes as made
+        """A function may make other calls when it runs again, so all their arguments count."""
+        # An attempt that was replaced gets no more ids. If it cleaned up, it might undo calls that
+        # the next attempt takes as made.
+        if self._attempt.is_replaced:
             self._attempt.has_noticed = True
             raise TurnCancelled(f"another attempt at {self._attempt.method} has replaced this one")
         if self._attempt.step.target.is_repeatable:  # the step is this one call
@@ -134,10 +124,24 @@ class StepCalls(ContextOfRun, CallingStep):
                 "simpler values, or use step.options(idempotency_keys=False)"
             ) from error
 
+    @property
+    def _is_repeat(self) -> bool:
+        """Whether an earlier attempt may have made calls, which should not be applied again."""
+        step = self._attempt.step
+        return self._attempt.number > 1 and not step.is_new and step.options.idempotency_keys
+
+    def _task_origin(self, island: str) -> TaskOrigin | None:
+        is_task = self._attempt.step.target.is_remote and island == self._group.island.name
+        if not (is_task or self._is_repeat):
+            return None
+        actor = (self._group.name, self._invocation.actor_key) if is_task else None
+        return TaskOrigin(self._attempt.method, actor, self._is_repeat)
+
+    # -- work that the step waits for -----------------------------------------------------------
+
     def _note_call(
         self, island: str, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
-        """See `ActorContext._note_call`. Raises `CircularCall`."""
         if self._is_of(island, target):
             raise CircularCall(
                 f"the step {self._attempt.method} calls its own actor, which waits for the run. "
@@ -146,25 +150,11 @@ class StepCalls(ContextOfRun, CallingStep):
         origin = super()._note_call(island, target, response)
         if origin is None:
             return None
-        origin = origin._replace(turn_id=self.run_id)  # its actor's other calls wait for the run
+        # The actor is occupied by the whole run, so a circle of waits goes through that.
+        origin = origin._replace(turn_id=self.run_id)
         return origin.cleaning_up() if self._is_cleanup and self._parent_on(island) else origin
 
-    @property
-    def _is_repeat(self) -> bool:
-        """Whether an earlier attempt may have made calls, which should not be applied again."""
-        step = self._attempt.step
-        return self._attempt.number > 1 and not step.is_new and step.options.idempotency_keys
-
-    def _task_origin(self, island: str) -> TaskOrigin | None:
-        """For a Ray task that gets a handle of this island; None if there is nothing to check."""
-        is_task = self._attempt.step.target.is_remote and island == self._group.island.name
-        if not (is_task or self._is_repeat):
-            return None
-        actor = (self._group.name, self._invocation.actor_key) if is_task else None
-        return TaskOrigin(self._attempt.method, actor, self._is_repeat)
-
     def _note_callee(self, island: str, callee: Callee, call: Response[Any] | None = None) -> None:
-        """If the attempt is given up, an undo has to wait for this run, or for this call."""
         callees = self._attempt.callees
         if island == self._group.island.name:
             callees[callee if call is None else call] = callee
@@ -175,16 +165,29 @@ class StepCalls(ContextOfRun, CallingStep):
         self._attempt.has_had_callees = True
 
     def _note_ended(self, callee: Callee) -> None:
-        """A run that the attempt has waited for has completed."""
         self._attempt.callees.pop(callee, None)
 
     def _note_query(self, response: Response[Any]) -> None:
-        """Before `_note_call`: the call is a query, which never waits for a run."""
         self._queries.add(response)
         response.when_done(partial(self._queries.discard, response))
 
+    def _failed_children_on(self, island: str) -> FailedChildren | None:
+        parent = self._parent_on(island)
+        attempt = self._attempt
+        if parent is None or attempt.is_over:
+            return None
+        with self._lock:
+            if attempt.failed_children is None:
+                ids = self._ids  # a function that refers to `self` would form a cycle
+                # Only a cancellation gives up the earlier children. An undo may retry them.
+                parent = parent._replace(is_cleanup=attempt.step.is_cleanup)
+                attempt.failed_children = FailedChildren(parent, lambda: sum(ids.copy().values()))
+        children: FailedChildren = attempt.failed_children
+        return children
+
     def _awaited_runs(self) -> list[ActorName]:
-        """The `_awaited_actors` whose runs have to go on. For any thread."""
+        """Those of the `_awaited_actors` that can answer only if their runs go on. So it leaves out
+        the targets of queries. For any thread."""
         calls = self._calls.copy().items()
         changes = (each for each in calls if each[0] not in self._queries)
         called = [target for response, target in changes if target and not response.done()]

@@ -237,7 +237,9 @@ def test_an_outcome_is_reported_although_the_deadline_has_passed(local, job):
     reports, answer = process._reports, process._reports.answer
 
     def answer_late(plain, now_ms):
-        process._report(process._attempt, process._steps._success(process._attempt, "done"))
+        process._report(
+            process._attempt, process._steps._outcomes.success(process._attempt, "done")
+        )
         answer(plain, now_ms + 1_000)
 
     reports.answer = answer_late

@@ -17,7 +17,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import InvalidArgument, InvalidArguments, NoContext, OperationFailed, context
-from paxos_ray.durable.deploy import deploying
+from paxos_ray.durable.code import deployment
 from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 from tests.support.soon import SOON_S, until
@@ -278,9 +278,9 @@ def test_the_shapes_of_replaced_code_refuse_nothing(
 ) -> None:
     """A program of release 0.7 keeps that field of the deployment before its own."""
     island.actors("box", Box)
-    describe = deploying.deployment.describe_code
+    describe = deployment.describe_code
     monkeypatch.setattr(
-        deploying.deployment,
+        deployment,
         "describe_code",
         lambda *args: {key: value for key, value in describe(*args).items() if key != "shapes"},
     )

@@ -1,0 +1,246 @@
+"""Works out what deploying a class would make of a group. Nothing in this module writes.
+
+A *deployment* is the record from which hosts run a group: the code of its class, its migrations and
+its settings. A program passes its class at each start, so usually nothing has changed. To tell, the
+class is *described* as a `Code`, whose fingerprint is compared with those that the group knows:
+
+- If code, migrations and settings are those of the current deployment, there is no new one.
+- If the code is one that the group had earlier, it is *outdated*. An old copy of the program must
+  not undo a release, so the group keeps its newer code, unless the program asks for a downgrade.
+- Otherwise there is a new deployment, the *successor* of the current one.
+
+`deploying` stores the result. The checks of new code use it to try that code first.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple, cast
+
+from paxos_ray.client import feature_level
+from paxos_ray.client.client import Client
+from paxos_ray.client.home import AtHome
+from paxos_ray.durable.calling.port import call_store
+from paxos_ray.durable.code import deployment
+from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.code.migrations import Given
+from paxos_ray.durable.code.program_hosts import ProgramHosts
+from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
+from paxos_ray.durable.deploy.class_warnings import (
+    warn_of_loops,
+)
+from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
+from paxos_ray.durable.deploy.env_files import Variables
+from paxos_ray.durable.deploy.settings import checked_settings
+from paxos_ray.durable.limits import GivenLimits
+from paxos_ray.durable.source.options import Source
+from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.second_import import check_second_import, warn_of_unshared_models
+from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.classes.decorators import is_live, is_pinned
+from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.class_loader import was_sent
+from paxos_ray.wire.errors import InvalidArgument
+
+log = logging.getLogger("paxos_ray")
+
+_OUTDATED = (
+    "the actors %r have newer code than this program's %s, and keep it. To go back to this code, "
+    "pass downgrade=True"
+)
+
+
+class Wanted(NamedTuple):
+    """What a program passes to `IslandActors.actors`. Among the `settings`, those that it leaves
+    out are None, until `checked_settings` has removed them."""
+
+    cls: Any
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    migrations: Given
+    downgrade: bool
+    adopt_environment: bool
+    settings: dict[str, Any]
+    limits: GivenLimits | None = None
+    source: bool | Source | None = None
+    variables: Variables | None = None
+    keeps_environment: bool = False
+    """Whether the hosts keep their environment even with new code: see `with_variables`."""
+
+    @property
+    def deployed_settings(self) -> dict[str, Any]:
+        """The settings that are part of a deployment. The number of hosts changes without one."""
+        return {name: value for name, value in self.settings.items() if name != "hosts"}
+
+    @property
+    def variable_values(self) -> Mapping[str, str]:
+        """The environment variables that the program gives the hosts."""
+        return {} if self.variables is None else self.variables.values
+
+    def as_latest(self) -> Wanted:
+        """The same for an embedded island. That has only one program, so no code is outdated there:
+        code that it had before is an edit that was undone."""
+        migrations = self.migrations._replace(
+            downgrade=True, is_implied=not self.downgrade, is_latest=True
+        )
+        return self._replace(downgrade=True, migrations=migrations)
+
+
+class Plan(NamedTuple):
+    """What deploying a class would make of a group, apart from its hosts and their environment."""
+
+    code: Code
+    files: SourceFiles | None
+    """The files of the application; None if the class is deployed as a pickle."""
+    current: Deployment | None
+    """The deployment for which the plan was made; None for a new group."""
+    new: Deployment | None
+    """None if nothing would change, or if the code `is_outdated`."""
+    is_outdated: bool
+
+
+class Group(NamedTuple):
+    """A group of actors as its store has it."""
+
+    id: str
+    version: int
+    deployment: Deployment
+    summary: Summary
+
+    def after(self, plan: Plan) -> Deployed:
+        """The deployment that the hosts would get."""
+        version = self.version if plan.new is None else self.version + 1
+        return cast(Deployed, {**(plan.new or self.deployment), "id": self.id, "version": version})
+
+
+def read_group(client: Client, name: str) -> Group | None:
+    """The group called `name`, if there is one."""
+    try:
+        fields: dict[str, Any] = dict(
+            call_store(client, query_of(name, Store.deployment, []), TIMEOUT_S)
+        )
+        summary = call_store(client, query_of(name, Store.summary), TIMEOUT_S)
+    except UnknownObject:
+        return None
+    id = fields.pop("id")
+    version = fields.pop("version")
+    return Group(id, version, cast(Deployment, fields), summary)
+
+
+def planned(client: Client, name: str, wanted: Wanted) -> Deployed:
+    """The deployment that `deploy` would give the hosts of an existing group. Raises
+    `UnknownObject`, and as `deploy` does."""
+    if (group := read_group(client, name)) is None:
+        raise UnknownObject(f"there are no durable actors named {name!r}")
+    plan = plan_of(client, name, group, wanted, limit_s=None)
+    if plan.is_outdated:
+        warn_of_outdated(name, plan.code["class"])
+    return group.after(plan)
+
+
+def plan_of(
+    client: Client, name: str, group: Group | None, wanted: Wanted, limit_s: float | None
+) -> Plan:
+    """The plan for a group, which is None if it is new. Raises as `deploy` does."""
+    cls, _ = unwrap(wanted.cls)
+    wanted = wanted._replace(cls=cls, settings=checked_settings(wanted.settings))
+    if program_hosts(client, cls) is not None:
+        wanted = wanted.as_latest()
+    code, files = describe(client, name, group, wanted, limit_s)
+    current = None if group is None else group.deployment
+    if current is not None:
+        code = with_stored_fingerprint(client, current, wanted, code)
+        if keeps_newer_code(current, wanted, code):
+            return Plan(code, files, current, None, is_outdated=True)
+    return Plan(code, files, current, successor(client, group, wanted, code), is_outdated=False)
+
+
+def program_hosts(client: Client, cls: type) -> ProgramHosts | None:
+    """The hosts of an embedded island, if they will run this very class instead of a copy. None on
+    other islands, and for a class that is itself a stored copy, as in a pinned run."""
+    hosts = client.link.hosts
+    return hosts if isinstance(hosts, ProgramHosts) and not was_sent(cls) else None
+
+
+def describe(
+    client: Client, name: str, group: Group | None, wanted: Wanted, limit_s: float | None
+) -> Described:
+    """The code of the class and the files of its application, once they have passed the checks that
+    need no host."""
+    cls = wanted.cls
+    current = None if group is None else group.deployment
+    is_for_program = program_hosts(client, cls) is not None
+    arguments = tuple(wanted.args), dict(wanted.kwargs)
+    choice = CodeChoice(client, name, current, cls, *arguments, is_for_program)
+    with AtHome(client):
+        code, files = described = choice.describe(checked_source(wanted.source))
+    functions = deployment.functions_of(cls).values()
+    if any(map(is_live, functions)):
+        feature_level.require(client, Feature.LIVE_QUERIES)
+    if files is None:
+        return described
+    warn_of_loops(name, cls)
+    if wanted.variables is not None:
+        _refuse_stored_variables(wanted.variables, files)
+    source = source_of(code)
+    is_known = current is not None and (
+        source == source_of(current) or deployment.is_outdated(current, code)
+    )
+    # For pinned runs, hosts will later import these files beside a newer version of them.
+    if source and not is_known and any(map(is_pinned, functions)):
+        if is_for_program:  # a trial cannot embed the island, and would slow down each reload
+            warn_of_unshared_models(name, source, files)
+        else:
+            check_second_import(source, files, limit_s, wanted.variable_values)
+    return described
+
+
+def with_stored_fingerprint(
+    client: Client, current: Deployment, wanted: Wanted, code: Code
+) -> Code:
+    """The code under the fingerprint by which `current` knows it, or is to know it. Releases have
+    computed the fingerprints of pickled classes in different ways, and an unchanged class must not
+    count as new after an upgrade."""
+    if source_of(code) is not None:
+        return code
+    with AtHome(client):
+        version = deployment.stored_version(current, code, wanted.cls, wanted.args, wanted.kwargs)
+    if shapes := code.get("shapes"):
+        code = {**code, "shapes": {version: shapes[code["fingerprint"]]}}
+    if handlers := code.get("on_failure"):
+        code = {**code, "on_failure": {version: handlers[code["fingerprint"]]}}
+    return {**code, "fingerprint": version}
+
+
+def keeps_newer_code(current: Deployment, wanted: Wanted, code: Code) -> bool:
+    """Whether the code is outdated, and so is not deployed."""
+    return not wanted.downgrade and deployment.is_outdated(current, code)
+
+
+def warn_of_outdated(name: str, class_name: str) -> None:
+    """Log that the actors called `name` keep their newer code."""
+    log.warning(_OUTDATED, name, class_name)
+
+
+def successor(client: Client, group: Group | None, wanted: Wanted, code: Code) -> Deployment | None:
+    """The next deployment of a group, which is None if it is new. None if nothing would change."""
+    current = None if group is None else group.deployment
+    failed_migrations = () if group is None else group.summary["failed migrations"]
+    settings = wanted.deployed_settings
+    with AtHome(client):
+        return deployment.successor(
+            current, wanted.cls, code, settings, wanted.migrations, failed_migrations
+        )
+
+
+def _refuse_stored_variables(variables: Variables, files: SourceFiles) -> None:
+    for name, content in files.contents.items():
+        if content.strip() and content in variables.files:
+            raise InvalidArgument(
+                f"the env file is among the application's files, as {name}, so the island would "
+                "store its values. Leave it out with Source(exclude=[...]) or --exclude"
+            )
