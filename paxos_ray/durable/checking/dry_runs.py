@@ -23,7 +23,8 @@ from paxos_ray.durable.checking.stored_runs import StoredRun
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.outcomes import unpack_timers
-from paxos_ray.durable.host.slots import ActiveRun, Actor, Outcome, RunUpdate, Slot, Turn
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot, Turn
+from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.earlier_code import EarlierCode
 from paxos_ray.durable.runtime.effect_watch import EffectWatch

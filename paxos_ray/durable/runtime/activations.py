@@ -37,16 +37,10 @@ from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_run_id
 from paxos_ray.durable.data.trace_headers import HEADER_END, header_in, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.durable.host.runs import with_misfit
-from paxos_ray.durable.host.slots import (
-    STARTS,
-    Cause,
-    Outcome,
-    RunDelivery,
-    RunUpdate,
-    Turn,
-    TurnKind,
-)
+from paxos_ray.durable.host.failures import with_misfit
+from paxos_ray.durable.host.slots import RunDelivery, Turn
+from paxos_ray.durable.host.turn_kinds import STARTS, TurnKind
+from paxos_ray.durable.host.turn_results import Cause, Outcome, RunUpdate
 from paxos_ray.durable.runtime.checked_replay import CheckedReplay
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value

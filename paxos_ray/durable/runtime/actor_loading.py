@@ -21,7 +21,8 @@ from typing import Any, Final, Protocol
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.data.deployment_fields import Deployed, Migration
-from paxos_ray.durable.host.slots import Turn, TurnKind
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_kinds import TurnKind
 from paxos_ray.durable.runtime.actor_loops import ActorLoops
 from paxos_ray.durable.runtime.hooks import call_within
 from paxos_ray.durable.runtime.loops import discard

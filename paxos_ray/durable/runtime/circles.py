@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
@@ -21,6 +21,9 @@ from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.machines.errors import CircularCall
+from paxos_ray.wire.requests import REQUEST, ReportWaits, Request
+
+A = TypeVar("A")
 
 SUSPECT_AFTER_S: Final = 0.2
 """A method that has waited for another actor for this time is checked, and again at doubling
@@ -76,6 +79,11 @@ class HostFinder:
         self._client.link.hosts.ask(host, method, arguments, partial(set_outcome, answer))
         return await answer
 
+    async def request(self, actor: ActorName, request: Request[A]) -> A:
+        """Send a request to the actor's host, and return its answer."""
+        answer: A = await self.ask(actor, REQUEST, *request.plain())
+        return answer
+
 
 async def follow_waits(
     client: Client, starts: Iterable[ActorName]
@@ -87,7 +95,7 @@ async def follow_waits(
     queue = deque(paths)
     while queue and len(paths) <= MAX_ACTORS:
         actor = queue.popleft()
-        turn_id, targets = Awaited.parse(await hosts.ask(actor, "waits_for", actor.key))
+        turn_id, targets = Awaited.parse(await hosts.request(actor, ReportWaits(key=actor.key)))
         path = [*paths[actor], Origin(*actor, turn_id)]
         yield path, targets
         for target in targets:

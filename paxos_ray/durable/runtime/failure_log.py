@@ -15,7 +15,7 @@ from contextvars import Context
 from traceback import format_exception
 from typing import Final
 
-from paxos_ray.durable.host.slots import Failure
+from paxos_ray.durable.host.turn_results import Failure
 from paxos_ray.durable.runtime.log_records import attributes_for
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.pickling.http_credentials import Redactor

@@ -7,7 +7,9 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from paxos_ray.durable.collections.table import ItemChanges
-from paxos_ray.durable.host.slots import STARTS, Outcome, Turn, TurnKind
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_kinds import STARTS, TurnKind
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, size_of
 from paxos_ray.machines.actors.starts import is_start

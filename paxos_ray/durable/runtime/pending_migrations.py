@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple
 from typing_extensions import override
 
 from paxos_ray.durable.context import ActorContext
-from paxos_ray.durable.host.slots import Actor, Outcome
+from paxos_ray.durable.host.slots import Actor
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import state_digest
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsPage, PageRequest

@@ -18,8 +18,9 @@ from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.copying import CollectionCopier
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.protocol import NO_RESULT
-from paxos_ray.durable.host.slots import NOT_BEGUN, ActiveRun, Actor, Outcome, RunCopy, Turn
-from paxos_ray.durable.host.turns import failure
+from paxos_ray.durable.host.failures import failure
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
+from paxos_ray.durable.host.turn_results import NOT_BEGUN, Outcome, RunCopy
 from paxos_ray.durable.runtime.checked_replay import CheckedReplay
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value

@@ -14,8 +14,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from paxos_ray.durable.data.protocol import NO_RESULT
-from paxos_ray.durable.host.runs import paused
-from paxos_ray.durable.host.slots import Outcome, RunUpdate, Turn
+from paxos_ray.durable.host.failures import paused
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.workflows import journal

@@ -17,7 +17,7 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.data.trace_headers import header_in, with_header
-from paxos_ray.durable.host.slots import RunUpdate
+from paxos_ray.durable.host.turn_results import RunUpdate
 from paxos_ray.durable.runtime.spans import Ending, Failure, OpenSpan, export_soon, start_below
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import current_execution

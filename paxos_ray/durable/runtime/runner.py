@@ -32,7 +32,9 @@ from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
-from paxos_ray.durable.host.slots import CALLS, STARTS, Actor, Cause, Outcome, Turn, TurnKind
+from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.host.turn_kinds import CALLS, STARTS, TurnKind
+from paxos_ray.durable.host.turn_results import Cause, Outcome
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.durable.runtime.actor_loading import ActorLoading
 from paxos_ray.durable.runtime.actor_loops import ActorLoops

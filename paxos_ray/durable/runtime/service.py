@@ -24,7 +24,9 @@ from paxos_ray.durable.calling.port import ClientPort, ask_island, call_store
 from paxos_ray.durable.data.deployment_fields import Deployed, HostSettings
 from paxos_ray.durable.data.protocol import ActorName, Awaited, HostResponse, Request
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import ActiveRun, Actor, HostedCode, Outcome, RunUpdate, Turn
+from paxos_ray.durable.host.hosted_code import HostedCode
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
+from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.awaited_runs import admit_awaited
@@ -363,7 +365,7 @@ class HostService:
     def _flush(self) -> None:
         if self._has_joined:
             with self._lock:
-                self.host.turns.runs.level = self._client.level
+                self.host.store.level = self._client.level
                 self.host.flush(time.monotonic())
                 self._workers.wake()
                 if self._rest is not None and self.host.rests_until() < self._rests_until:

@@ -1,8 +1,6 @@
 """Finds steps that change values of their workflow, which a replay would miss. A method stands
 still between two activations, so any change in that time is a step's."""
 
-# ruff: noqa: SLF001 - it examines an `Execution`
-
 from __future__ import annotations
 
 import sys
@@ -18,7 +16,8 @@ from typing import Any, Final
 
 from typing_extensions import override
 
-from paxos_ray.durable.host.slots import Outcome, Turn
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.durable.runtime.effect_watch import EffectWatch
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
@@ -90,7 +89,7 @@ def shared_contents(
 ) -> Contents:
     """The contents that steps can reach in a run between two activations; empty if they cannot be
     read."""
-    steps = list(islice(run.execution._steps.values(), _WATCHED_STEPS))
+    steps = list(islice(run.execution.open_steps, _WATCHED_STEPS))
     attributes = stored_attributes(run, transients) if steps else ()
     values = {("", name): value for name, value in attributes}
     for step in steps:
@@ -110,8 +109,8 @@ def change_since(run: LoadedRun, after: Contents) -> str:
     for key, what in before | after if before and after else ():
         if before.get((key, what)) != after.get((key, what)):
             return (
-                f"{what} was changed during {run.execution._describe_steps()}, which a replay "
-                "does not run. Let the step return the value, and store it in the method"
+                f"{what} was changed during {run.execution.describe_open_steps()}, which a "
+                "replay does not run. Let the step return the value, and store it in the method"
             )
     return ""
 

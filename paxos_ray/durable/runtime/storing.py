@@ -14,7 +14,9 @@ from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.deployment_fields import Deployed
-from paxos_ray.durable.host.slots import Outcome, Turn, TurnKind
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_kinds import TurnKind
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.durable.runtime import limits
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler

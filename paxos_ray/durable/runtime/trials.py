@@ -10,7 +10,8 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from paxos_ray.durable.host.slots import Actor, Outcome, Turn
+from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, moving_value
 from paxos_ray.durable.runtime.storing import Instance

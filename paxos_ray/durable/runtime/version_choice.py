@@ -19,8 +19,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from paxos_ray.durable.data.protocol import NO_RESULT
-from paxos_ray.durable.host.runs import not_a_workflow, paused, with_misfit
-from paxos_ray.durable.host.slots import Outcome, RunUpdate, Turn
+from paxos_ray.durable.host.failures import not_a_workflow, paused, with_misfit
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value

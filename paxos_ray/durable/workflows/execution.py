@@ -219,6 +219,10 @@ class Execution:
             waits.append("a timer")
         return ", ".join(waits)
 
+    def describe_open_steps(self) -> str:
+        """Names the steps that the method waits for: see `describe_steps`."""
+        return describe_steps(self._steps.values(), self._undos.waiting)
+
     # -- for the host ---------------------------------------------------------------------------
 
     def begin_replay(self, history: History) -> None:
@@ -609,9 +613,6 @@ class Execution:
             return f"the code waits for {self.waits_for or 'nothing'}"
         error = None if self.main.cancelled() else self.main.exception()
         return f"the code has raised {format_error(error)}" if error else "the code has ended"
-
-    def _describe_steps(self) -> str:
-        return describe_steps(self._steps.values(), self._undos.waiting)
 
     def _report(self, details: dict[str, Any]) -> None:
         """The loop's exception handler, as for a task whose error is never retrieved."""
