@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol
 
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext, ActorGroup
-from paxos_ray.durable.data.deployment_fields import Deployed, Migration
+from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turn_kinds import TurnKind
 from paxos_ray.durable.runtime.actor_loops import ActorLoops
@@ -65,73 +65,86 @@ class LoadingRunner(ActorGroup, Protocol):
     on_failed_migration: Callable[[str, str], None]
 
 
-class ActorLoading:
-    """Loads the actor of one `turn`, which must have a stored state."""
+def load_actor(runner: LoadingRunner, turn: Turn, instance: Instance, stored: bytes) -> bool:
+    """Set `instance.object` from the `stored` state of a turn's actor. Returns whether the turn has
+    to store the result of a migration. Raises `MigrationFailed`, `TurnCancelled`."""
+    actor = turn.actor
+    state, writers = Writers.split(stored, actor.version)
+    instance.suffix = writers.suffix(runner.deployment)
+    if writers.due(runner.deployment):
+        return ActorMigration(runner, turn, stored).load_into(instance)
+    try:
+        instance.object = runner.code.load(state, actor.version, is_copy=actor.is_copy)
+    except (MigrationFailed, TurnCancelled):
+        raise
+    except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
+        raise _cannot_load(runner.code, error) from None
+    instance.state = state
+    instance.version = actor.version
+    instance.note_collections(instance.object)
+    return False
 
-    __slots__ = ("_runner", "_turn")
 
-    def __init__(self, runner: LoadingRunner, turn: Turn) -> None:
+def _cannot_load(code: ActorClass, error: BaseException) -> MigrationFailed:
+    return MigrationFailed(
+        f"this {code.name} cannot be loaded: {format_redacted(error)}. Its state is kept: "
+        "deploy code that can load it, or delete the actor"
+    )
+
+
+class ActorMigration:
+    """Migrates the actor of one `turn`, whose `stored` state lacks at least one migration."""
+
+    def __init__(self, runner: LoadingRunner, turn: Turn, stored: bytes) -> None:
         self._runner = runner
         self._turn = turn
+        self._stored = stored
+        self._state, self._writers = Writers.split(stored, turn.actor.version)
+        self._migrations = self._writers.due(runner.deployment)
 
-    def load_into(self, instance: Instance, stored: bytes) -> bool:
-        """Set `instance.object` from the `stored` state. Returns whether the turn has to store the
-        result of a migration. Raises `MigrationFailed`, `TurnCancelled`."""
+    def load_into(self, instance: Instance) -> bool:
+        """Load the migrated actor. Returns and raises as `load_actor` does."""
         runner = self._runner
         turn = self._turn
-        state, writers = Writers.split(stored, turn.actor.version)
-        migrations = writers.due(runner.deployment)
-        instance.suffix = writers.suffix(runner.deployment)
-        if migrations:
-            pending = self._find_pending()
-            is_query = turn.kind is not TurnKind.ACTIVATION and turn.method in runner.code.queries
-            if is_query and runner.states.cannot_store(turn):
-                self._load_pending(instance, pending or self._add_pending(stored, migrations))
-                # The instance will count as stored although it is not. No other turn may get it.
-                turn.instance = None
-                return False
-            if pending and not pending.have_effects:
-                self._load_pending(instance, pending)
-                return True
-        self._unpickle(instance, state, migrations, is_copy=turn.actor.is_copy)
-        return bool(migrations)
+        pending = self._find_pending()
+        is_query = turn.kind is not TurnKind.ACTIVATION and turn.method in runner.code.queries
+        if is_query and runner.states.cannot_store(turn):
+            self._load_pending(instance, pending or self._add_pending())
+            # The instance will count as stored although it is not. No other turn may get it.
+            turn.instance = None
+            return False
+        if pending and not pending.have_effects:
+            self._load_pending(instance, pending)
+        else:
+            self._load_and_migrate(instance, is_copy=turn.actor.is_copy)
+        return True
 
     def migrated_copy(self) -> Migrated:
-        """The pending result of the actor's migrations, which run on trial unless there is one.
-        Raises `MigrationFailed`, `CannotSnapshot`, `TooLarge`."""
-        actor = self._turn.actor
-        stored = actor.state or b""
-        pending = self._find_pending()
-        return pending or self._runner.pending_migrations.add(actor.key, self._try(stored))
+        """The pending result of the migrations, which run on trial unless there is one. Raises
+        `MigrationFailed`, `CannotSnapshot`, `TooLarge`."""
+        key = self._turn.actor.key
+        return self._find_pending() or self._runner.pending_migrations.add(key, self._try())
 
-    def _unpickle(
-        self, instance: Instance, state: bytes, migrations: list[Migration], is_copy: bool
-    ) -> None:
+    def _load_and_migrate(self, instance: Instance, is_copy: bool) -> None:
         code = self._runner.code
         version = self._turn.actor.version
-        migrate = partial(self._migrate, instance, migrations) if migrations else None
+        migrate = partial(self._migrate, instance)
         try:
-            instance.object = code.load(state, version, migrate, is_copy=is_copy)
+            instance.object = code.load(self._state, version, migrate, is_copy=is_copy)
         except (MigrationFailed, TurnCancelled):
             raise
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
-            if migrations:
-                self._runner.on_failed_migration(migrations[-1].digest, format_redacted(error))
-            raise MigrationFailed(
-                f"this {code.name} cannot be loaded: {format_redacted(error)}. Its state is kept: "
-                "deploy code that can load it, or delete the actor"
-            ) from None
-        instance.state = state
+            self._runner.on_failed_migration(self._migrations[-1].digest, format_redacted(error))
+            raise _cannot_load(code, error) from None
+        instance.state = self._state
         instance.version = version
-        if not migrations:  # else `_migrate` has noted the collections that it had before
-            instance.note_collections(instance.object)
 
-    def _migrate(self, instance: Instance, migrations: list[Migration], actor: Any) -> Any:
-        """Apply migrations to the user's object. Returns it, or the object that replaces it."""
+    def _migrate(self, instance: Instance, actor: Any) -> Any:
+        """Apply the migrations to the user's object. Returns it, or the object that replaces it."""
         runner = self._runner
         code = runner.code
-        instance.note_collections(actor)
-        for migration in migrations:
+        instance.note_collections(actor)  # those that it has had before
+        for migration in self._migrations:
             try:
                 function = code.load_migration(migration)
                 result = call_within(code.hosting.around, partial(function, actor))
@@ -175,25 +188,25 @@ class ActorLoading:
         )
         instance.note_collections(instance.object)
 
-    def _add_pending(self, stored: bytes, migrations: list[Migration]) -> Migrated:
+    def _add_pending(self) -> Migrated:
         """Migrate a copy for a query, and keep the result. Another host will migrate the actor
         again, so the first few times this tries twice, and warns if the results differ."""
         runner = self._runner
         query = self._turn
         pending = runner.pending_migrations
-        migrated = self._try(stored)
+        migrated = self._try()
         if pending.comparisons_left > 0 and not query.is_cancelled:
             pending.comparisons_left -= 1
             query.timed_from = time.monotonic()  # the comparison must not use up the query's time
-            second = self._try(stored, is_second=True)
+            second = self._try(is_second=True)
             token = current_collections.set(runner.states.new_collections())
             if second.differs_from(migrated, runner.code):
-                names = " or ".join(each.name for each in migrations)
+                names = " or ".join(each.name for each in self._migrations)
                 runner.warn(f"the migration {names} {_MIGRATION_WARNING}")
             current_collections.reset(token)
         return pending.add(query.actor.key, migrated)
 
-    def _try(self, stored: bytes, is_second: bool = False) -> Migrated:
+    def _try(self, is_second: bool = False) -> Migrated:
         """Migrate a copy of the actor. It has a context and collections of its own, so that nothing
         that the migrations do becomes part of the turn."""
         runner = self._runner
@@ -207,6 +220,7 @@ class ActorLoading:
 
         copy = Instance(runner.states.new_collections())
         copy.collections.reader = read
+        copy.suffix = self._writers.suffix(runner.deployment)
         outer_context = current_context.get()
         context = TrialContext(runner, turn)
         context.is_second = is_second
@@ -214,9 +228,7 @@ class ActorLoading:
         context_token = current_context.set(context)
         collections_token = current_collections.set(copy.collections)
         try:
-            state, writers = Writers.split(stored, turn.actor.version)
-            copy.suffix = writers.suffix(runner.deployment)
-            self._unpickle(copy, state, writers.due(runner.deployment), is_copy=True)
+            self._load_and_migrate(copy, is_copy=True)
             outcome, items = runner.states.trial_outcome(copy)
         finally:
             context._close()  # noqa: SLF001 - not for users
@@ -226,5 +238,5 @@ class ActorLoading:
             if copy.loop is not None:
                 discard(copy.loop)
         have_effects = context.has_effects or bool(outcome.items)
-        source = stored, turn.actor.version
+        source = self._stored, turn.actor.version
         return Migrated(source, pages, outcome, have_effects, item_digest(outcome, items))

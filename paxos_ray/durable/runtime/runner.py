@@ -36,7 +36,7 @@ from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turn_kinds import CALLS, STARTS, TurnKind
 from paxos_ray.durable.host.turn_results import Cause, Outcome
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.durable.runtime.actor_loading import ActorLoading
+from paxos_ray.durable.runtime.actor_loading import ActorMigration, load_actor
 from paxos_ray.durable.runtime.actor_loops import ActorLoops
 from paxos_ray.durable.runtime.django_connections import (
     DJANGO,
@@ -233,7 +233,7 @@ class Runner:
         """Create or load the object of a turn's actor. Returns whether it is new or was migrated,
         so that it has a state that is not stored yet."""
         if stored := turn.actor.state:
-            was_migrated = ActorLoading(self, turn).load_into(instance, stored)
+            was_migrated = load_actor(self, turn, instance, stored)
             instance.is_stored = not was_migrated
             return was_migrated
         try:
@@ -253,10 +253,11 @@ class Runner:
         return bool(writers.due(self.deployment))
 
     def migration_for(self, turn: Turn) -> Outcome:
-        """The outcome of migrating a copy of a turn's actor, which is not stored. For use outside
-        of `run`. Raises `MigrationFailed`, `CannotSnapshot`, `TooLarge`."""
+        """The outcome of migrating a copy of a turn's actor, which `needs_migration`. It is not
+        stored. For use outside of `run`. Raises `MigrationFailed`, `CannotSnapshot`,
+        `TooLarge`."""
         try:
-            return ActorLoading(self, turn).migrated_copy().outcome
+            return ActorMigration(self, turn, turn.actor.state or b"").migrated_copy().outcome
         finally:
             self.running.pop(turn, None)
 
