@@ -88,7 +88,8 @@ IMPURE = {
     *("ray", "asyncio", "threading", "time", "os", "datetime", "uuid", "secrets", "socket"),
     *("multiprocessing", "concurrent", "subprocess", "select", "signal"),
 }
-PURE = ("core", "procession", "durable.host", "durable.calling.pending_calls")
+PURE = ("core", "procession", "durable.host")
+PURE += tuple(f"durable.calling.{each}" for each in ("pending_calls", "host_calls", "streams"))
 # The exceptions: modules whose purpose is to let a caller wait.
 MAY_WAIT = {
     "paxos_ray.procession.waiting": {"asyncio"},

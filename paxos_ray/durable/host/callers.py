@@ -12,7 +12,7 @@ A reply is kept until the caller has confirmed it. Each request does that with a
 the number up to which the caller has all replies. A call that waits for long holds back the mark,
 so the caller then also sends a `Receipt`, which confirms the replies above it.
 
-`calling.pending_calls` is the caller's side, and `host` lists the rules.
+`calling.host_calls` is the caller's side, and `host` lists the rules.
 """
 
 from __future__ import annotations

@@ -227,7 +227,7 @@ def test_a_query_is_not_kept(carts, cart):
     call = WireCall(9, f"s{KEY}", "read", b"", 0, None, None)
     caller = cart._client.callers["carts"]._calls
     cart.checkout.start()
-    kept = placeholders.posting("carts", call.key, Placeholder(caller._caller, 9, call))
+    kept = placeholders.posting("carts", call.key, Placeholder(caller._calls.caller, 9, call))
     cart._client.write(kept.change).result(SOON_S)
     until(lambda: carts.waiting() == 3)
 

@@ -9,7 +9,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import testing
-from paxos_ray.durable.calling import pending_calls
+from paxos_ray.durable.calling import host_calls, pending_calls
 from paxos_ray.durable.data.protocol import PROBE
 from paxos_ray.durable.host import callers
 from paxos_ray.machines.actors.schema.answers import RepliesPage
@@ -45,7 +45,7 @@ class Order:
 
 @pytest.fixture
 def island(monkeypatch):
-    monkeypatch.setattr(pending_calls, "NOTE_INTERVAL_S", 0.02)
+    monkeypatch.setattr(host_calls, "NOTE_INTERVAL_S", 0.02)
     with testing.island(limits=paxos_ray.Limits(client_bytes=1 << 20)) as made:
         yield made
 
@@ -67,7 +67,7 @@ def calls_of(island):
 
 
 def stored_replies(island):
-    request = "replies", calls_of(island)._caller, SLOT, 0
+    request = "replies", calls_of(island)._calls.caller, SLOT, 0
     (page,) = island._server.query("orders", "actors.fetch", [request])
     return [number for commit in RepliesPage.parse(page).commits for number in commit.numbers]
 
@@ -165,7 +165,7 @@ def test_replies_of_other_actors_do_not_pile_up(
     for number in range(50):
         orders[NEIGHBOUR].add(number)
     until(lambda: stored_replies(island) == [RECEIPT_NUMBER])
-    assert len(calls_of(island)._streams[SLOT].calls) == 1
+    assert len(calls_of(island)._calls.streams[SLOT].calls) == 1
     if is_next_host_old:
         act_as_release_0_13(monkeypatch)
     island.kill_hosts()
@@ -182,7 +182,7 @@ def test_a_new_host_ignores_a_late_copy_of_a_call_whose_reply_was_dropped(
     server.actors("orders")[NEIGHBOUR].add("once")
     until(lambda: stored_replies(server) == [RECEIPT_NUMBER])
     calls = calls_of(server)
-    stream = calls._streams[SLOT]
+    stream = calls._calls.streams[SLOT]
     copy = pending_calls.Call(f"s{NEIGHBOUR}", "add", stream.calls[1].payload, paxos_ray.Response())
     with cut_off(server, monkeypatch):
         island.kill_hosts()
