@@ -7,6 +7,7 @@ import pty
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -138,12 +139,18 @@ def test_a_full_disk_is_reported(arguments: str) -> None:
         assert ran.returncode == 6
 
 
+@pytest.fixture(scope="module")
+def log_command(cluster: str) -> Iterator[tuple[str, ...]]:
+    """The arguments that follow the log of an island, which the tests only read."""
+    island = paxos_ray.launch("followed", 3, progress=False)
+    yield "log", island.name, "--since", "earliest", "--address", cluster
+    island.shutdown()
+
+
 @pytest.mark.slow
-def test_the_log_command_ends_when_its_reader_does(cluster: str, name: str) -> None:
+def test_the_log_command_ends_when_its_reader_does(log_command: tuple[str, ...]) -> None:
     """This works even if there are no new entries to print."""
-    paxos_ray.launch(name, 3, progress=False)
-    arguments = ("log", name, "--since", "earliest", "--address", cluster)
-    with start(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ran:
+    with start(*log_command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ran:
         assert ran.stdout is not None and ran.stderr is not None
         assert ran.stdout.readline().startswith("1/0\t")
         ran.stdout.close()
@@ -152,10 +159,8 @@ def test_the_log_command_ends_when_its_reader_does(cluster: str, name: str) -> N
 
 
 @pytest.mark.slow
-def test_sigterm_ends_a_command_cleanly(cluster: str, name: str) -> None:
-    paxos_ray.launch(name, 3, progress=False)
-    arguments = ("log", name, "--since", "earliest", "--address", cluster)
-    with start(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ran:
+def test_sigterm_ends_a_command_cleanly(log_command: tuple[str, ...]) -> None:
+    with start(*log_command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ran:
         assert ran.stdout is not None and ran.stderr is not None
         assert ran.stdout.readline()
         ran.send_signal(signal.SIGTERM)

@@ -69,17 +69,6 @@ def test_values_outlive_all_citizens_that_got_them(island: Island) -> None:
     assert models.sizes() == {"v1": 20_000_192, "v2": pytest.approx(20_000_300, abs=200), "v3": 128}
 
 
-def test_a_value_outlives_the_program_that_put_it(island: Island) -> None:
-    @ray.remote(num_cpus=0, max_retries=0)
-    def train(models: LargeMap) -> None:
-        models.put("from a task", ray.put(weights(3)))
-
-    models = island.large_map("models")
-    ray.get(train.remote(models), timeout=LIMIT_S)
-    gc.collect()
-    assert (models.get("from a task", timeout_s=LIMIT_S) == weights(3)).all()
-
-
 def test_an_island_that_shrinks_keeps_its_values(island: Island) -> None:
     models = island.large_map("models")
     models.put("v1", weights(1), timeout_s=LIMIT_S)
@@ -126,12 +115,6 @@ def test_a_stored_island_has_its_values_after_it_was_down(cluster: str, tmp_path
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_reference_inside_a_value_is_warned_of(island: Island) -> None:
-    frames = island.large_map("frames")
-    with pytest.warns(paxos_ray.NestedObjectRef, match=r"args\[0\]\['frame'\]"):
-        frames.put("last", {"frame": ray.put(b"frame")}, timeout_s=LIMIT_S)
-
-
 def test_a_backup_has_the_large_values(island: Island, tmp_path: Path) -> None:
     models, file = island.large_map("models"), tmp_path / "large.backup"
     for seed in (1, 2):
@@ -148,3 +131,28 @@ def test_a_backup_has_the_large_values(island: Island, tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="damaged"):
         paxos_ray.restore("large", file)
     assert "large" not in paxos_ray.islands()
+
+
+@pytest.fixture(scope="module")
+def shared(cluster: str) -> Iterator[Island]:
+    """One island for the tests that do it no harm."""
+    island = paxos_ray.launch("large-shared", 3)
+    yield island
+    island.shutdown()
+
+
+def test_a_value_outlives_the_program_that_put_it(shared: Island) -> None:
+    @ray.remote(num_cpus=0, max_retries=0)
+    def train(models: LargeMap) -> None:
+        models.put("from a task", ray.put(weights(3)))
+
+    models = shared.large_map("models")
+    ray.get(train.remote(models), timeout=LIMIT_S)
+    gc.collect()
+    assert (models.get("from a task", timeout_s=LIMIT_S) == weights(3)).all()
+
+
+def test_a_reference_inside_a_value_is_warned_of(shared: Island) -> None:
+    frames = shared.large_map("frames")
+    with pytest.warns(paxos_ray.NestedObjectRef, match=r"args\[0\]\['frame'\]"):
+        frames.put("last", {"frame": ray.put(b"frame")}, timeout_s=LIMIT_S)
