@@ -1,6 +1,6 @@
 """An island on uvloop. Ray runs asynchronous actors on uvloop if it is installed.
 
-Ray's images include it. `.ci/run` also runs the demo on uvloop, which grows and shrinks an island.
+Ray's images include it. `.ci/run all` also runs the demo, which grows and shrinks an island, on it.
 The other tests run on asyncio's own loop: see `tests/support/lean_ray.py`.
 """
 
