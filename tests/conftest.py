@@ -28,6 +28,7 @@ from tests.support.bytecode import compile_share
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
 from tests.support.logged_errors import STARTUP, ErrorLog, describe
+from tests.support.soon import SOON_S
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -270,6 +271,20 @@ def installed(cluster: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
     module = Installed()
     yield module
     module.remove()
+
+
+@pytest.fixture
+def patient_senders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For a test that expects a message or a start to be refused. If the machine stalls while a
+    sender asks for the recipient's methods, it would otherwise send without that check."""
+    monkeypatch.setattr("paxos_ray.handles.recipients.READ_TIMEOUT_S", SOON_S)
+
+
+@pytest.fixture
+def patient_events(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For a test that expects the event of a backup, a restart or a recovery. If the machine
+    stalls, these operations would otherwise go on without it."""
+    monkeypatch.setattr("paxos_ray.island.events.TIMEOUT_S", SOON_S)
 
 
 @pytest.fixture(autouse=True, scope="session")

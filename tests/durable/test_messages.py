@@ -163,6 +163,7 @@ def test_a_replicated_method_does_not_depend_on_the_limits_of_its_client() -> No
         assert island.map("map").get("b") == 2
 
 
+@pytest.mark.usefixtures("patient_senders")
 def test_what_cannot_be_sent_is_refused(island: LocalIsland, workers: Actors[Worker]) -> None:
     inbox = island.deploy("inbox", Inbox)
     with pytest.raises(paxos_ray.InvalidArgument, match="is a query"):

@@ -5,6 +5,7 @@ import pytest
 from paxos_ray import InvalidArgument, testing
 
 
+@pytest.mark.usefixtures("patient_senders")
 def test_defaults_and_names_of_arguments_apply() -> None:
     with testing.island() as island:
         counter = island.counter("visits")

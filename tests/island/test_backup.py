@@ -29,6 +29,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.usefixtures("patient_events")
 def test_a_backup_has_what_was_acknowledged_before_it(name: str, tmp_path: Path) -> None:
     island = launch(name)
     counter, done = island.counter("visits"), threading.Event()

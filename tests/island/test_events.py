@@ -52,6 +52,7 @@ def test_the_events_survive_the_leader_the_coordinator_and_a_host(name: str) -> 
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens", "ignore::paxos_ray.SharedDisk")
+@pytest.mark.usefixtures("patient_events")
 def test_a_stored_island_keeps_its_events(name: str, tmp_path: Path) -> None:
     launch(name, 1, storage=tmp_path).shutdown()
     events = launch(name, 1, storage=tmp_path).events()

@@ -43,6 +43,7 @@ def await_names(name: str, gone: str) -> None:
     until(lambda: CITIZEN + gone not in names(name))
 
 
+@pytest.mark.usefixtures("patient_events")
 def test_an_island_is_recovered_from_a_single_survivor(name: str, tmp_path: Path) -> None:
     island = launch(name, record=tmp_path)
     counter = island.counter("count")

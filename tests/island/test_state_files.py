@@ -195,6 +195,7 @@ def test_an_earlier_state_file_is_refused(name, tmp_path):
 
 
 @pytest.mark.may_log("this citizen cannot start", "this citizen ends for good")
+@pytest.mark.usefixtures("patient_events")
 def test_events_name_the_damage_that_has_cost_the_majority(name, tmp_path):
     island, _ = launch_filled(name, tmp_path)
     for citizen in island.status().citizens[1:]:

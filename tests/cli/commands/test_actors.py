@@ -154,8 +154,8 @@ def test_turns_are_shown_and_stopped(shop: Any, program: Any) -> None:
     job = shop.actors("jobs", Job, hosts=1)[ID]
     calls = [job.hang.remote() for _ in range(3)]
     until(lambda: "in hang, 2 waiting" in run("inspect").out)
-    assert json.loads(run("inspect", "--json").out)["running"]["key"] == str(ID)
-    assert "hang" in run("activity").out
+    assert until(lambda: json.loads(run("inspect", "--json").out)["running"])["key"] == str(ID)
+    until(lambda: "hang" in run("activity").out)
     assert [run("cancel").out, run("delete", "--force").code] == ["1\n", 0]
     for call in calls:
         with pytest.raises(paxos_ray.TurnCancelled):

@@ -219,7 +219,8 @@ def test_a_step_under_way_is_counted_and_named_if_it_delays_a_handover(
     outside.faults.add("slow")
     run = refunds["ann"].grant.options(run_id="r").start(1)
     outside.wait("pay")
-    assert "occupied by the run 'r'" in program("actors", "inspect", "shop", "refunds", "ann").out
+    inspect = "actors", "inspect", "shop", "refunds", "ann"
+    until(lambda: "occupied by the run 'r'" in program(*inspect).out)
     shown = program("actors", "activity", "shop", "refunds").out
     assert "Steps under way: 1\nRuns: 1 running\n" in shown
     report: Any = SimpleNamespace(

@@ -241,6 +241,7 @@ def test_the_calls_of_a_migration_are_refused_even_if_it_catches_the_error(
     assert "send a message instead" in (error or "")
 
 
+@pytest.mark.usefixtures("patient_senders")
 def test_the_program_does_not_learn_the_new_methods(orders: Any, program: Program) -> None:
     new = program(
         f"{SHOP}    def new(self): pass\ndef migrate(order): context().actors['clerk'].new.send()"

@@ -491,6 +491,7 @@ def test_a_decimal_context_that_hosts_lack_is_pointed_out(
 # -- changed classes ----------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("patient_senders")
 def test_messages_are_checked_after_only_an_argument_has_changed(
     island: LocalIsland, program: Program
 ) -> None:

@@ -143,6 +143,7 @@ class Yielding:
 
 
 @pytest.mark.parametrize("method", ["plain", "asynchronous"])
+@pytest.mark.usefixtures("patient_senders")
 def test_a_generator_is_refused_at_once(island: LocalIsland, method: str) -> None:
     actor = island.actors("yielding", Yielding)[1]
     with pytest.raises(InvalidArgument, match="is a generator"):

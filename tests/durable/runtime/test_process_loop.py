@@ -186,7 +186,7 @@ def test_a_turn_in_the_shared_loop_can_be_seen_and_cancelled(deploy):
     call = customers["a"].wait.remote()
     until(lambda: module.events)
     assert customers["b"].read() == 0
-    until(lambda: "in linger" in customers.inspect("a").running.line)
+    until(lambda: (turn := customers.inspect("a").running) and "in linger" in turn.line)
     assert customers.cancel("a")
     with pytest.raises(TurnCancelled):
         call.result(SOON_S)

@@ -127,6 +127,7 @@ def test_a_server_steers_a_run_without_threads(jobs, serve):
     serve(steer())
 
 
+@pytest.mark.usefixtures("patient_senders")
 def test_they_raise_the_errors_of_the_methods_that_block(island, jobs, serve):
     async def fail():
         with pytest.raises(paxos_ray.InvalidArguments):

@@ -294,6 +294,7 @@ def test_a_mistake_fails_the_run_and_changes_nothing(deploy, body, error):
     assert order.read() == []
 
 
+@pytest.mark.usefixtures("patient_senders")
 def test_bad_input_is_refused(deploy, monkeypatch):
     orders = deploy("while True: await step(bytes, 1_000)")
     with pytest.raises(paxos_ray.InvalidClass, match="async def"):
