@@ -31,7 +31,8 @@ class AwaitedActors:
         self._expiries: dict[Actor, float] = {}
 
     def hurry(self, actor: Actor, depth: int) -> None:
-        """A chain of so many steps and methods waits for this actor."""
+        """Hurry an actor. `depth` is the length of the chain of steps and methods that wait for
+        it."""
         if depth < actor.depth:
             return
         turns = self._turns

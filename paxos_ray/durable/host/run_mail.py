@@ -41,7 +41,7 @@ _HANDLED: Final = Outcome(NO_RESULT)
 
 _UNUSED: Final = Outcome(NO_RESULT, "its run has ended", retry=False)
 """The outcome of a message that no run has taken. It is reported as dead, but the store makes no
-dead message of it: it keeps a signal with its run, and drops the others."""
+dead message of it. It keeps a signal with its ended run instead."""
 
 
 class RunMail:

@@ -20,8 +20,9 @@ MAX_RUNNING: Final = 1_000
 """The most methods that run at once in one host, apart from the reserve."""
 
 RESERVE: Final = 64
-"""Beyond that limit, this many calls can run, and this many turns that a method waits for. The
-latter do not count once they wait for an actor themselves."""
+"""The size of each of three reserves beyond that limit: for calls, for the turns that a method
+waits for, and for the turns of hurried actors. A turn leaves the second reserve once it waits for
+an actor itself."""
 
 SLOW_GROWTH_FROM: Final = 4 * MAX_RUNNING
 """From this number of turns on, those that methods wait for start one at a time."""

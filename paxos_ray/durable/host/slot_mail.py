@@ -101,7 +101,7 @@ class SlotMail:
         suspicious = number <= slot.suspicious_until or (NO_CALLER, number) in slot.starts
         if has_lost_host or suspicious:
             turn.blame = Blame(has_lost_host, suspicious)
-        # Of the messages that stand for calls, a placeholder joins the queue, and a kept call not.
+        # A message with this method is a placeholder, which joins the queue, or a kept call.
         belongs_in_queue = mail.method != BARRIER or turns.placeholders.take(turn)
         if belongs_in_queue:
             turns.enqueue(turn)

@@ -1,5 +1,10 @@
-"""The attempts at steps in a host, as a pure object: when each may begin, and where its outcome
-goes."""
+"""Decides when each attempt at a step may begin in a host, and gives its outcome to its run.
+
+An attempt arrives when the activation that has asked for it is committed. It may then have to wait:
+for a thread (`step_threads`), for the stopped attempts of its run (`stopped_attempts`), for the end
+of a handover, or for room on the island. The host's driver calls its function. The outcome becomes
+an event of the run, which the next activation adds to the journal.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,7 @@ from paxos_ray.wire.errors import TimedOut
 
 OUTAGE_S = 3.0
 """If a host has had no answer about a detached attempt for this time, the attempt's process may not
-have reached the island either. So its silence begins anew."""
+have reached the island either. So the time for which it has made no progress is counted anew."""
 
 MANY_STEPS: Final = 100
 """A run with this many steps under way collects their results until the next tick, unless it keeps
@@ -97,7 +102,7 @@ class StepQueue:
         return bool(self.running or is_waiting)
 
     def add(self, attempts: Iterable[Attempt]) -> None:
-        """The activation that has asked for these attempts is committed."""
+        """Queue attempts, once the activation that has asked for them is committed."""
         for attempt in attempts:
             attempt.is_following = attempt.follows_process
             if attempt.awaited and not attempt.is_over:
@@ -115,7 +120,8 @@ class StepQueue:
                 self._brief.append(attempt)
 
     def adopt(self, attempt: Attempt) -> None:
-        """A detached attempt may be running already, so nothing holds it back."""
+        """Follow a detached attempt from before a replay. It may be running already, so nothing
+        holds it back."""
         if attempt.awaited:
             self.behind_callees[attempt] = self.now
         self._begin(attempt)
@@ -184,8 +190,8 @@ class StepQueue:
         attempt.note_saved()
 
     def observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
-        """The store says that the function of a detached attempt has run for this time, and has
-        made this many reports. Only such an answer lets its time limits expire."""
+        """Take the store's answer about a detached attempt: its function has run for `age_s`
+        seconds, and `reports` counts its reports. Only such an answer lets its limits expire."""
         if attempt.is_over:
             return
         if attempt.reports < 0:
@@ -201,7 +207,7 @@ class StepQueue:
             self._note(attempt, Entry(STARTED, process=process))
 
     def stop(self, run: ActiveRun, attempt: Attempt) -> None:
-        """The method does not want the outcome of an attempt."""
+        """Stop an attempt, because the run's method no longer wants its outcome."""
         if not attempt.is_over:
             has_begun = attempt in self.running
             self._remove(attempt)
@@ -229,8 +235,9 @@ class StepQueue:
                 self.stop(run, attempt)
 
     def restart(self, run: ActiveRun, name: str) -> int:
-        """Returns the number of running steps with this name or key. If that is 1, the step gets
-        another attempt. An undo that waits for earlier work counts, and begins instead."""
+        """Give the running step with this name or key another attempt, or let it begin if it is an
+        undo that waits for earlier work. Returns the number of steps that match. Nothing happens
+        unless that is 1."""
         undos = dict(self.stopped.waiting_undos())
         behind = {each for each in self.behind_callees if each.awaited_callee}
         waiting = undos.keys() | behind

@@ -16,7 +16,9 @@ MAX_STEP_THREADS: Final = 1_000
 """The most steps that have a thread at once in one host, apart from cancelled and awaited ones."""
 
 RESERVE: Final = 512
-"""Each level of depth gets half of what is left of these further threads, and one more."""
+"""The further threads for steps that others wait for. Steps of depth 1 may use half of these, steps
+of depth 2 three quarters, and so on. Each level of depth also adds one thread, so that a deeper
+step has a higher limit even when nothing is left to halve."""
 
 MAX_WITH_AWAITED: Final = 2_000
 """The most steps that have a thread, with the awaited ones."""

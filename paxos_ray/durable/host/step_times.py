@@ -10,8 +10,10 @@ FACTOR: Final = 10
 """An attempt is unusual if it takes this many times as long as the longest that has succeeded."""
 
 MIN_RESULTS: Final = 10
+"""The number of successes after which the usual time of a step counts as known."""
+
 UNKNOWN_S: Final = 3_600.0
-"""Until a step has succeeded this often, no attempt below this time is unusual."""
+"""While the usual time of a step is not known, an attempt is unusual only after this time."""
 
 MAX_NAMES: Final = 10_000
 """The most names that are remembered. A step's key is its name, and keys may all differ."""
@@ -30,7 +32,7 @@ class StepTimes:
         self._results: OrderedDict[str, _Results] = OrderedDict()  # the latest last
 
     def add(self, name: str, time_s: float) -> None:
-        """An attempt has succeeded after this time."""
+        """Note that an attempt at the step `name` has succeeded after `time_s` seconds."""
         if (results := self._results.get(name)) is None:
             results = self._results[name] = _Results()
             if len(self._results) > MAX_NAMES:

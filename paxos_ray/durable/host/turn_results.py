@@ -1,7 +1,7 @@
 """The values with which the turn of an actor ends.
 
-The users' code changes nothing outside its own instance. It returns an `Outcome` that describes all
-effects of the turn, and `outcomes` turns that into rows of one commit. So a turn that fails or is
+A running method changes neither the store nor the host's records. Its driver describes all that it
+has done in an `Outcome`, and `outcomes` turns that into rows of one commit. So a turn that is
 cancelled is undone simply by dropping its outcome and its instance. None of these values is stored
 or sent as it is, so they can gain fields freely.
 """
