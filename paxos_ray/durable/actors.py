@@ -57,6 +57,7 @@ from paxos_ray.machines.values.checks import Duration, flag, integer, native, se
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
+from paxos_ray.wire.requests import ReportActivity
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -596,8 +597,8 @@ def ask_activity(
 
     answers = {host: Future[Any]() for host in hosts}
     for host, answer in answers.items():
-        done = partial(on_answer, answer)
-        shared_loop().call_soon_threadsafe(client.link.hosts.ask, host, "ping", (0.0, key), done)
+        ask, done = partial(client.link.hosts.ask, host), partial(on_answer, answer)
+        shared_loop().call_soon_threadsafe(ReportActivity(key=key).send, ask, done)
     wait(answers.values(), limit_s)
     results = {host: answer.result() for host, answer in answers.items() if answer.done()}
     return {host: HostActivity.parse(fields) for host, fields in results.items() if fields}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host import stopped_attempts
-from paxos_ray.durable.host.slots import NOT_BEGUN
+from paxos_ray.durable.host.turn_results import NOT_BEGUN
 from paxos_ray.durable.runtime.run_copies import RunCopies
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import LEFT, Entry
