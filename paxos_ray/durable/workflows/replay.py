@@ -33,7 +33,8 @@ class Replay:
             run._apply(history.entries[0])
         else:
             self._replay_entries()
-        run._undos.restore(history.callees)
+        if history.callees:
+            run._undos.restore(history.callees)
 
     def complete(self, now_ms: int | None, content_misfit: Callable[[], str] | None = None) -> None:
         """Bring the method to the end of its journal. If the content of an argument differs,
@@ -46,8 +47,10 @@ class Replay:
             raise run._misfit(why)
         if content_misfit and run.arguments.differences and (why := content_misfit()):
             raise run._misfit(why)
-        self._check_unfinished_steps()
-        self._check_new_steps()
+        if history.unfinished or history.queued:
+            self._check_unfinished_steps()
+        if self._steps:
+            self._check_new_steps()
         if now_ms is None:
             return
         run.end_replay()

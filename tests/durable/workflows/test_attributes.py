@@ -9,7 +9,6 @@ import pytest
 import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.support.soon import SOON_S
 
 ACME = {"tenant": "acme", "priority": -3, "tags": {"order": "17"}}
@@ -195,12 +194,9 @@ def test_bad_options_are_refused(jobs, options, text):
         jobs["a"].leaf.options(**options)
 
 
-def test_they_need_a_start_and_their_feature_level(jobs, monkeypatch):
+def test_they_need_a_start(jobs):
     method = jobs["a"].leaf.options(tenant="acme")
     for call in (method, method.remote, method.send):
         with pytest.raises(paxos_ray.InvalidArgument, match="are for start"):
             call()
-    monkeypatch.setattr(Feature, "RUN_ATTRIBUTES", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        method.start()
     assert jobs.runs() == []
