@@ -210,8 +210,9 @@ class IslandActors(IslandObjects):
         given = GivenLimits.checked(max_runs, limits)
         if cls is not None:
             from paxos_ray.durable.code.migrations import Given
-            from paxos_ray.durable.deploy.deploying import Wanted, deploy
+            from paxos_ray.durable.deploy.deploying import deploy
             from paxos_ray.durable.deploy.env_files import checked_paths, read_variables
+            from paxos_ray.durable.deploy.plans import Wanted
 
             downgrade = flag("downgrade", downgrade)
             migrations = Given.checked(migrate, flag("correction", correction), downgrade)
@@ -260,7 +261,7 @@ class IslandActors(IslandObjects):
 
     def _set_retention(self, name: str, times: Mapping[str, Any]) -> None:
         from paxos_ray.durable.calling.port import call_store
-        from paxos_ray.durable.deploy.deploying import checked_settings
+        from paxos_ray.durable.deploy.settings import checked_settings
         from paxos_ray.handles.messages import TIMEOUT_S
         from paxos_ray.machines.actors.calls import Store, change_of
 

@@ -569,7 +569,7 @@ def test_a_transient_attribute_needs_a_dict(island: LocalIsland) -> None:
 def test_only_so_many_actors_keep_an_event_loop(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos_ray.durable.runtime.runner.MAX_KEPT_LOOPS", 2)
+    monkeypatch.setattr("paxos_ray.durable.runtime.actor_loops.MAX_KEPT_LOOPS", 2)
     diaries = island.actors("diaries", Diary)
     before = open_files()
     for word in ("first", "second"):
