@@ -38,7 +38,7 @@ class Order:
 def project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    monkeypatch.setattr("paxos_ray.durable.deploy.deploying.check_second_import", lambda *_: None)
+    monkeypatch.setattr("paxos_ray.durable.deploy.plans.check_second_import", lambda *_: None)
     project = Project(tmp_path)
     project.write({"till/orders.py": ORDERS, "common/prices.py": "PRICE = 1"})
     yield project
