@@ -26,7 +26,6 @@ from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of, quer
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import Bounds
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, RunRow
-from paxos_ray.machines.actors.starts import Start
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.operations import Operation
 
@@ -127,7 +126,7 @@ class _Store:
         deployment = {"class": "Agent", "methods": {}, "max_waiting": 1 << 30}
         self._change(Store.deploy, "h", 0, cast(StoredDeployment, deployment), 1)
         self._change(Store.join, "h-1", 1, "node", 1)
-        self._change(Store.claim, "h-1", [0])
+        self._change(Store.claim_slots, "h-1", [0])
         self._change(Store.set_bounds, (*Bounds(at_once=1), *Bounds(at_once=1)), {}, False)
         self._names = (key for key in map("s{}".format, count()) if slot_of(key) == 0)
         for number in range(tenants + 1):
@@ -148,15 +147,15 @@ class _Store:
 
     def _add(self, tenant: str) -> None:
         key = next(self._names)
-        start = Start("agents", key, "id", "answer", b"", attributes=(tenant, 0, ()))
-        self._apply(start.change(is_committed=True))
+        self._change(
+            Store.start_run, key, "id", "answer", b"", b"", True, attributes=(tenant, 0, ())
+        )
         self._commit(key, RUNNING)
         self._keys[key] = tenant
 
     def _commit(self, key: str, state: str) -> None:
-        nothing: list[Any] = []
-        commit = "h-1", [(0, 1, next(self._commits))], *[nothing] * 7
-        self._change(Store.commit_with_items, commit, [], [RunRow(0, key, "id", "", state).plain()])
+        row = RunRow(0, key, "id", "", state).plain()
+        self._change(Store.commit_turns, "h-1", [(0, 1, next(self._commits))], runs=[row])
 
     def _change(
         self, method: ChangeMethod[P, object], /, *args: P.args, **kwargs: P.kwargs

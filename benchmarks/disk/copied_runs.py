@@ -15,9 +15,10 @@ from typing import Any
 
 import paxos_ray
 from benchmarks.disk.workload import LIMIT_S, new_keys
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor, Owner
 from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key, slot_of
-from paxos_ray.machines.actors.schema.rows import Commit, SlotCommit, StateRow
+from paxos_ray.machines.actors.schema.rows import SlotCommit, StateRow, plain
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RunPage, RunRecord, RunRow
 
 _BATCH_BYTES = 2_000_000
@@ -77,9 +78,10 @@ class RunCopier:
             ended._replace(slot=slot_of(key), key=key, id=self._new_id(), entries=self._journal())
             for key in keys
         ]
-        commit = Commit(host, [*slots], states, [], [], [], [], [], []).plain()
-        arguments: tuple[Any, ...] = commit, [], [each.plain() for each in runs]
-        operation = "accounts", "actors.commit_with_items", arguments
+        rows = [each.plain() for each in runs]
+        operation = change_of(
+            "accounts", Store.commit_turns, host, plain(slots), states=plain(states), runs=rows
+        )
         accepted, *_ = self._client.write(operation).result(LIMIT_S)
         self._commits.update((slot, epochs[slot]) for slot in accepted)
         return sum(slot_of(key) in accepted for key in keys)

@@ -236,13 +236,9 @@ class ActorMethod(ObjectMethod):
             group=self._object,
             key=self._actor,
             method=self._method,
-            run_id=options.run_id,
-            in_parents_place=options.in_parents_place,
-            attributes=options.attributes,
+            options=options,
             patience_s=self.patience_s,
             idempotency_key=self._key,
-            compare_by=options.compare_by,
-            is_unordered=options.is_unordered,
         )
 
     # -- what kind of method it is --------------------------------------------------------------

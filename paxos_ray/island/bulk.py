@@ -114,20 +114,14 @@ class ListedRequests(RunRequests):
         self.listed = listed
         self._lacks_hosts = lacks_hosts
 
-    async def begin_retry(
-        self, from_step: str | None, new_keys: bool | None, keep_version: bool
-    ) -> None:
-        """Retry the run, without waiting to learn which code a pinned run takes."""
-        await self._retry(from_step, new_keys, keep_version)
-
     async def _write(self, operation: calls.Change[T]) -> T:
         group, method, arguments = operation
         if method == wire_name(Store.free_keys):  # the run is gone by then
             return await super()._write(operation)
-        guarded: Any = self._name.key, self._name.id, self.listed.stage, method, arguments
-        knows_dependencies = self._client.level >= Feature.DEPENDENT_RUNS
-        guard: Any = Store.change_listed if knows_dependencies else Store.if_unchanged
-        results = await super()._write(change_of(group, guard, *guarded))
+        _, key, id = self._name
+        results = await super()._write(
+            change_of(group, Store.change_listed, key, id, self.listed.stage, method, arguments)
+        )
         if results == PARENT_FIRST and self._lacks_hosts():
             # As on a held island, the first host gets each cancellation before any step has run.
             return await super()._write(operation)
@@ -163,7 +157,7 @@ class Bulk:
     def find(self, wanted: RunFilter) -> list[Listed]:
         """All matching runs, the latest first. Raises `TimedOut`, `UpgradeNeeded`."""
         waiter = Blocking(self._client)
-        finish(waiter.require(max(Feature.RUN_SEARCH, level_for(wanted)), self._timeout_s))
+        finish(waiter.require(level_for(wanted), self._timeout_s))
         ask = waiter.reader(self._actors.name, self._timeout_s)
         listed: list[Listed] = []
         before = maxsize

@@ -7,11 +7,13 @@ import pytest
 from paxos_ray.durable.calling.pending_calls import PendingCalls
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemTable
+from paxos_ray.durable.host.actor_reads import ActorReads
 from paxos_ray.durable.host.cache import ActorCache
-from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.callers import Callers
 from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.placeholders import Placeholders
+from paxos_ray.durable.host.queries_on_copies import QueriesOnCopies
 from paxos_ray.durable.host.turns import Turns
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.callers import ActorCallers
@@ -83,11 +85,11 @@ def call_after_a_gap_admitted(patch: pytest.MonkeyPatch) -> None:
     missing."""
     rule = "stream.next in stream.arrived:\n        call = stream.arrived.pop(stream.next)"
     bug = "stream.arrived:\n        call = stream.arrived.pop(min(stream.arrived))"
-    plant(patch, Host, "_admit", rule, bug)
+    plant(patch, Callers, "admit", rule, bug)
     seen = "self.__dict__.setdefault('seen', set())"
     bug = f"if call.number > stream.mark and (stream, call.number) not in {seen}"
     bug += f" and not {seen}.add((stream, call.number)):"
-    plant(patch, Host, "_take_calls", "if call.number >= stream.next:", bug)
+    plant(patch, Callers, "_take_calls", "if call.number >= stream.next:", bug)
 
 
 @mutant(ONCE, run=actors)
@@ -98,13 +100,13 @@ def call_under_way_admitted_again(patch: pytest.MonkeyPatch) -> None:
     bug = (
         f"stream.next = min(stream.next, call.number) if {again} else stream.next\n{' ' * 8}{rule}"
     )
-    plant(patch, Host, "_take_calls", rule, bug)
+    plant(patch, Callers, "_take_calls", rule, bug)
 
 
 @mutant(ONCE, run=actors)
 def committed_call_runs_again(patch: pytest.MonkeyPatch) -> None:
     """Numbered calls: a new host runs a call again although the store has its reply."""
-    plant(patch, Host, "_admit", "if number in stream.replies:", "if False:")
+    plant(patch, Callers, "admit", "if number in stream.replies:", "if False:")
 
 
 @mutant(PROGRESS, run=actors)
@@ -179,7 +181,7 @@ def cancelled_timer_runs(patch: pytest.MonkeyPatch) -> None:
 @mutant(ONCE, run=actors)
 def idempotency_key_read_too_early(patch: pytest.MonkeyPatch) -> None:
     """An idempotency key is looked up before the actor's earlier turns are committed."""
-    plant(patch, Turns, "_look_up_key", "actor.after_commits(read)", "read()")
+    plant(patch, ActorReads, "look_up_key", "actor.after_commits(read)", "read()")
 
 
 @mutant(ONCE, STATE, ANSWERS, run=actors)
@@ -191,7 +193,7 @@ def cancelled_turn_counts(patch: pytest.MonkeyPatch) -> None:
 @mutant(QUERIES, ITEMS, run=actors)
 def concurrent_query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
     """Confirmed queries: a query beside a running turn shows a state that is not committed."""
-    plant(patch, Turns, "_begin_on_copy", "real.commit", "0")
+    plant(patch, QueriesOnCopies, "begin", "real.commit", "0")
 
 
 @mutant(ITEMS, run=actors)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from paxos_ray.durable.host.journal_reads import JournalReads
 from paxos_ray.durable.host.permits import Permits
-from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.workflows.execution import Execution
@@ -111,7 +111,7 @@ def replay_forgets_an_offer(patch: pytest.MonkeyPatch) -> None:
 @mutant(MAX_RUNS, run=limits)
 def held_run_begins(patch: pytest.MonkeyPatch) -> None:
     """A host calls the method of a run that waits for `max_runs`."""
-    plant(patch, Runs, "_on_journal", "page.state == BLOCKED", "False")
+    plant(patch, JournalReads, "_on_journal", "page.state == BLOCKED", "False")
 
 
 @mutant(IN_TURN, run=admission)

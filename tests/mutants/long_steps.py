@@ -106,7 +106,7 @@ def record_outlives_its_process(patch: pytest.MonkeyPatch) -> None:
 def checkpoint_acknowledged_early(patch: pytest.MonkeyPatch) -> None:
     """A step in a host goes on before its checkpoint is committed."""
     rule = "actor.after_commits(partial(self.steps.note_saved, attempt))"
-    plant(patch, Runs, "recorded", rule, "self.steps.note_saved(attempt)")
+    plant(patch, Runs, "_note_attempts", rule, "self.steps.note_saved(attempt)")
 
 
 @mutant(CHECKPOINTS, run=workflows)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host import outcomes
+from paxos_ray.durable.host.run_mail import RunMail
 from paxos_ray.durable.host.runs import Runs
 from paxos_ray.durable.host.step_queue import StepQueue
 from paxos_ray.durable.host.stopped_attempts import StoppedAttempts
@@ -72,7 +73,7 @@ def outcomes_reach_the_method_together(patch: pytest.MonkeyPatch) -> None:
 def step_before_its_commit(patch: pytest.MonkeyPatch) -> None:
     """Commit before step: a step begins as soon as the method has asked for it."""
     rule = "actor.after_commits(partial(self.steps.add, new))"
-    plant(patch, Runs, "recorded", rule, "self.steps.add(new)")
+    plant(patch, Runs, "on_recorded", rule, "self.steps.add(new)")
 
 
 @mutant(PROGRESS, run=workflows)
@@ -104,7 +105,7 @@ def cancellation_left_out_of_a_replay(patch: pytest.MonkeyPatch) -> None:
 @mutant(SIGNALS, run=workflows)
 def early_signal_dropped(patch: pytest.MonkeyPatch) -> None:
     """Recorded signals: a signal for a run that has not begun is dropped."""
-    plant(patch, Runs, "_route_to_queued", "turn.method == SIGNAL_RUN", "False")
+    plant(patch, RunMail, "_route_to_queued", "turn.method == SIGNAL_RUN", "False")
 
 
 @mutant(ACCOUNTED, run=workflows)

@@ -12,6 +12,7 @@ import random
 import subprocess
 import sys
 
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema import rows
 from paxos_ray.machines.actors.schema.holders import STEP, tag_of, with_holder
@@ -47,8 +48,9 @@ from paxos_ray.machines.actors.schema.step_rows import (
     STOP,
 )
 from paxos_ray.machines.errors import MachineError
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, encode_clock, with_key
-from tests.machines.actors.group import ROWS, WALL_MS
+from tests.machines.actors.group import WALL_MS
 from tests.machines.actors.methods.played import CODE, Group, Run, handled_by
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
@@ -86,14 +88,15 @@ class Player:
         key, id, *_ = self.any(*group.ask("runs", list(states), 9_999, 99) or [new])
         return Run(group, key, id)
 
-    def play(self) -> None:
+    def play(self, highest: int = max(LEVELS)) -> None:
         kinds = [getattr(self, name) for name in dir(self) if name.startswith("play_")]
         for number in range(ACTIONS):
             if number == ACTIONS // 2:
-                self.level = max(LEVELS)
+                self.level = highest
                 self.groups[0].raise_level(self.level)
             with contextlib.suppress(MachineError):
-                self.any(*kinds, self.play_start, self.play_mail, self.play_mail)()
+                frequent = self.play_start, self.play_mail, self.play_mail, self.play_named_fields
+                self.any(*kinds, *frequent)()
 
     def play_time(self) -> None:
         self.groups[0].wait(self.any(1, 7, 99, 1_001))
@@ -292,6 +295,41 @@ class Player:
             )
         )
 
+    def play_named_fields(self) -> None:
+        run = self.run(*self.any([FAILED], [FAILED], ENDED, STATES, []))
+        if self.level < Feature.NAMED_FIELDS:
+            return
+        other = self.run(*BEGUN)
+        parent = other.as_parent
+        if run.exists and (above := run.ask("family", 1)[0]):
+            parent = self.any(parent, (above[0], *above[1][:2], False))
+        asking = self.any(None, parent)
+        start = {
+            "holder": self.any("", other.holder, other.holder + tag_of("x")),
+            "parent": asking,
+            "in_parents_place": self.flag(),
+            "attributes": self.any(None, ("t", None, None), (None, 1, (("tag", "value"),))),
+            "large_value": self.any(None, ("4" * 40, "reference")),
+        }
+        retry = {
+            "options": self.any(None, b"options"),
+            "keeps_version": self.flag(),
+            "asking": asking,
+        }
+        handled = {"options": b"options", "keeps_version": True, "is_committed": True}
+        message = run.key, "work", b"", self.any(0, 99), 3
+        listed = change_of(run.group.name, Store.retry_run, *run.name, **retry)[1:]
+        self.shop.send(("large values", "map.put", ("key", 1)))
+        method, arguments, fields = self.any(
+            *[(Store.start_run, (*run.name, "work", b"", b"", self.flag()), start)] * 2,
+            (self.any(Store.post, Store.deliver), message, {"parent": asking}),
+            (Store.retry_run, run.name, self.any(retry, handled)),
+            (Store.delete_run, run.name, {"force": self.flag(), "asking": asking}),
+            (Store.delete_run, run.name, {"is_committed": True}),
+            (Store.change_listed, (*run.name, (), *listed), {}),
+        )
+        run.group.call(method, *arguments, **fields)
+
     def play_keyed_signal(self) -> None:
         run = self.run(*self.any(BEGUN, STATES))
         arguments = *run.name, SIGNAL_RUN, b"signal", False
@@ -351,9 +389,9 @@ class Player:
         number = group.commits.get((slot, epoch), 0) + 1
         loaded = {run.key: rows.checksum_of(self.any(b"", b"", b"state"), b"timers")}
         if self.level >= 18:
-            commit = group.host, [(slot, epoch, number, loaded)], *([] for _ in ROWS)
+            commit = group.host, [(slot, epoch, number)]
             group.commits[slot, epoch] = number
-            accepted, *_ = group.change("commit", *commit)
+            accepted, *_ = group.call(Store.commit_turns, *commit, reads=[(slot, loaded)])
             if not accepted:
                 group.replace_host(IDLE_MS)
 

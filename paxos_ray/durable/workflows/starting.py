@@ -26,6 +26,7 @@ from paxos_ray.durable.calling.large_values import (
     placeholder,
 )
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
+from paxos_ray.durable.calling.method_options import GivenOptions
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.waiters import Arguments, Blocking, Waiter, finish
 from paxos_ray.durable.data.protocol import ActorName
@@ -36,9 +37,9 @@ from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.recipients import check_message, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
+from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.run_rows import QUEUED
-from paxos_ray.machines.actors.starts import Start
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.classes.running_method import (
     in_workflow,
@@ -51,14 +52,14 @@ from paxos_ray.machines.errors import (
     UnknownRun,
     format_error,
 )
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.operations import Operation, with_key
 from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import ProcessForked, UpgradeNeeded
+from paxos_ray.wire.errors import ProcessForked
 
 _START_BYTES: Final = 2_048  # counts for an unanswered start, besides its arguments and attributes
 _WARNING_INTERVAL_S: Final = 10.0
@@ -119,13 +120,9 @@ class RunStarter(NamedTuple):
     group: str
     key: str
     method: str
-    run_id: str | None
-    in_parents_place: bool
-    attributes: Fields | None
+    options: GivenOptions
     patience_s: float | None
     idempotency_key: IdempotencyKey | None
-    compare_by: str | None
-    is_unordered: bool
 
     async def start(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> Run[Any]:
         """Start a run, and wait until it is in the log, or is part of the present turn."""
@@ -136,10 +133,11 @@ class RunStarter(NamedTuple):
     async def send(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> StartResponse:
         """Start a run, without waiting for the store's answer."""
         client = self.client
-        await self._check_options(waiter)
+        if self.options.in_parents_place:
+            self._check_parent()
         payload, digest = await self._pack(waiter, *await self._checked(waiter, args, kwargs))
         id, holder = self._id_and_holder(args, kwargs)
-        if self.run_id is not None:
+        if self.options.run_id is not None:
             await self._warn_of_own_id(waiter, id)
         if client.on_send is not None:
             client.on_send((self.group, self.key, id))
@@ -151,27 +149,31 @@ class RunStarter(NamedTuple):
         size = len(payload)  # a replay must count the same, with or without tracing
         if API in sys.modules:
             payload = with_current_header(payload)
-        start = Start(
+        is_committed = isinstance(sending_context(client), CallingContext)
+        parent = current_parent(client.island)
+        start = change_of(
             self.group,
+            Store.start_run,
             self.key,
             id,
             self.method,
             payload,
             digest,
-            holder,
-            current_parent(client.island),
-            self.in_parents_place,
-            self.attributes,
+            is_committed,
+            holder=holder,
+            parent=None if parent is None else tuple(parent),
+            in_parents_place=self.options.in_parents_place,
+            attributes=self.options.attributes,
             large_value=None if loan is None else (loan.content.id, loan.content.reference),
         )
         run: Run[Any] = Run(client, self.group, decode_key(self.key), id)
-        attribute_bytes = memory_of(self.attributes) if self.attributes else 0
+        attribute_bytes = memory_of(self.options.attributes) if self.options.attributes else 0
         response = StartResponse(run, _START_BYTES + len(payload) + attribute_bytes)
-        if isinstance(sending_context(client), CallingContext):
+        if is_committed:
             message = Message(
                 island=client.island,
                 store=self.group,
-                operation=start.change(is_committed=True),
+                operation=start,
                 delay_ms=0,
                 size=size,
                 call=with_run_id((self.handle, args, kwargs), id),
@@ -181,7 +183,7 @@ class RunStarter(NamedTuple):
                 note_use(client, self.group)
             response.set_result(run)
             return response
-        await self._post(waiter, start, response, loan)
+        await self._post(waiter, self._with_key(start, id, digest), response, loan)
         if sharing is not None:  # only a run that exists can keep values
             try:
                 await waiter.result(response, limit_s=None)
@@ -206,8 +208,17 @@ class RunStarter(NamedTuple):
                 if status.state != QUEUED and not status.has_ended:
                     log_once(text)
 
+    def _with_key(self, start: Operation, id: str, digest: bytes) -> Operation:
+        """The start with its idempotency key, if it has one. Two starts are the same call if they
+        have the same `id`, and the same `digest` of their arguments."""
+        if self.idempotency_key is None:
+            return start
+        own = self.idempotency_key.within(f"{len(self.key)}:{self.key}")  # as for calls
+        compared = call_digest("start", ([], {}), (id, digest[-DIGEST_BYTES:]), {})
+        return with_key(start, own.key, own.ttl_ms, compared)
+
     async def _post(
-        self, waiter: Waiter, start: Start, response: Response[Any], loan: Loan | None
+        self, waiter: Waiter, start: Operation, response: Response[Any], loan: Loan | None
     ) -> None:
         """Send a start that is not part of a turn, as soon as the client has capacity."""
         client = self.client
@@ -220,44 +231,27 @@ class RunStarter(NamedTuple):
             loan.end_with(response)
         if (step := current_step.get()) is not None:  # its id serves as its key
             response.may_repeat = step._may_repeat
-        change: Operation = start.change(is_committed=False)
-        if self.idempotency_key is not None:
-            own = self.idempotency_key.within(f"{len(self.key)}:{self.key}")  # as for calls
-            digest = call_digest("start", ([], {}), (start.id, start.digest[-DIGEST_BYTES:]), {})
-            change = with_key(change, own.key, own.ttl_ms, digest)
-        call = Call(self.key, self.method, b"", response, operation=change)
-        call.is_concurrent = self.is_unordered
+        call = Call(self.key, self.method, b"", response, operation=start)
+        call.is_concurrent = self.options.is_unordered
         self._caller.add(call)
 
     @property
     def _caller(self) -> ActorCaller:
         return ActorCaller.of(self.client, self.group)
 
-    async def _check_options(self, waiter: Waiter) -> None:
-        if self.in_parents_place:
-            await self._require(waiter, Feature.SHARED_PLACES, "in_parents_place")
-            if current_parent(self.client.island) is None:
-                raise NoContext(
-                    f"{self.handle!r} has no parent here, so it was not started: use "
-                    "in_parents_place in a workflow or a step on the same island, and pass the run "
-                    "to threads and Ray tasks"
-                )
-        if self.attributes is not None:
-            await self._require(waiter, Feature.RUN_ATTRIBUTES, "a tenant, a priority or a tag")
-
-    async def _require(self, waiter: Waiter, level: int, option: str) -> None:
-        """Raises `UpgradeNeeded` unless the island has the level that an option needs."""
-        if not in_workflow():
-            await waiter.require(level, self.patience_s)
-        elif self.client.level < level:  # it cannot wait for the island's answer
-            raise UpgradeNeeded(f"{option} needs a newer paxos_ray: renew the island")
+    def _check_parent(self) -> None:
+        if current_parent(self.client.island) is None:
+            raise NoContext(
+                f"{self.handle!r} has no parent here, so it was not started: use "
+                "in_parents_place in a workflow or a step on the same island, and pass the run "
+                "to threads and Ray tasks"
+            )
 
     async def _checked(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> Arguments:
         """The arguments, with the values of their ObjectRefs. Raises unless they fit the method."""
         client = self.client
         if not in_workflow():  # a replay might get other answers
             refuse_nested_call(client.island)
-            await waiter.require(Feature.WORKFLOWS, self.patience_s)
             read = partial(ask_recipient, waiter, self.group)
             call = self.method, args, kwargs, self.patience_s
             if isinstance(waiter, Blocking):
@@ -282,16 +276,16 @@ class RunStarter(NamedTuple):
         payload = pack_arguments(
             client, self.method, args, kwargs, caller.known_classes, may_be_large=True
         )
-        if self.run_id is None:
+        if self.options.run_id is None:
             return payload, b""
-        if self.compare_by is not None:
-            return payload, call_digest(self.method, ([], {}), (self.compare_by,), {})
+        if self.options.compare_by is not None:
+            return payload, call_digest(self.method, ([], {}), (self.options.compare_by,), {})
         if caller.about is None and not in_workflow():
             note_about(client, self.group, await waiter.ask(about_query(self.group)))
         parameters = about(client, self.group)["signatures"].get(self.method, ([], {}))
         try:
             with AtHome(client):
-                return payload, call_digest(self.method, parameters, args, kwargs, client.level)
+                return payload, call_digest(self.method, parameters, args, kwargs, OLDEST_SERVED)
         except Exception as error:
             why = f"the arguments of {self.method} cannot be compared with those of an earlier run"
             raise InvalidArguments(f"{why}: {format_error(error)}") from error
@@ -301,12 +295,11 @@ class RunStarter(NamedTuple):
         client = self.client
         context = current_context.get()
         if not isinstance(context, CallingContext):
-            if self.run_id is None and task_origin.get():
+            if self.options.run_id is None and task_origin.get():
                 warn_of_repeat(client, f"{self.group}.{self.method}", option="run_id")
-            return self.run_id or uuid4().hex, ""
+            return self.options.run_id or uuid4().hex, ""
         holder = context._holder_on(client.island)
-        if self.run_id is not None:
-            return self.run_id, holder
-        if client.level >= Feature.NEW_KEYS:
-            holder = context._step_holder_on(client.island) or holder
+        if self.options.run_id is not None:
+            return self.options.run_id, holder
+        holder = context._step_holder_on(client.island) or holder
         return context._id_for_run((self.handle, args, kwargs), self.group), holder

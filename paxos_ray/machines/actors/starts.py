@@ -1,19 +1,17 @@
-"""The start of a run as one value, and the operation that stands for it.
+"""Recognises starts and messages among the operations that methods have sent.
 
-Each option of a start came with another feature level, and is an envelope around the operation of
-the levels before it. A start has only the envelopes that it needs, so an island of an earlier level
-takes those that it can serve. Outside the store, only this module puts them on and takes them off.
+Such an operation may have an idempotency key, and one that has waited in an old state may have an
+old form, in which the start or the message lies inside envelopes: see `old_forms`.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, cast
 
-from paxos_ray.machines.actors.calls import Change, Store, change_of, enclosed_in, wire_name
+from paxos_ray.machines.actors.calls import Change, Store, enclosed_in, wire_name
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.run_rows import STARTS
 from paxos_ray.machines.operations import Operation, unqualified, without_key
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 _NAMES_IN_JOURNALS: Final = {
     wire_name(Store.retry_run): "retry_if_failed",
@@ -22,50 +20,12 @@ _NAMES_IN_JOURNALS: Final = {
 """Only failure handlers send these changes as messages."""
 
 
-class Start(NamedTuple):
-    """The start of the run `id` of the actor with the encoded `key` in a `group`."""
-
-    group: str
-    key: str
-    id: str
-    method: str
-    payload: bytes
-    digest: bytes = b""
-    """The digest of the call, if the caller has chosen the id."""
-    holder: str = ""
-    """The run or step that retains the new run, if any."""
-    parent: Parent | None = None
-    in_parents_place: bool = False
-    attributes: Fields | None = None
-    """The plain `GivenAttributes`, if any were given."""
-    large_value: tuple[str, Any] | None = None
-    """The digest and the reference of the arguments, if the payload is only their placeholder."""
-
-    def change(self, is_committed: bool) -> Change[int]:
-        """The operation for this start. It `is_committed` if it is the message of a method."""
-        group = self.group
-        run = self.key, self.id
-        call = *run, self.method, self.payload, self.digest, is_committed
-        if self.holder:
-            change = change_of(group, Store.start_child, *call, self.holder)
-        else:
-            change = change_of(group, Store.start_run, *call)
-        if self.parent is not None:
-            envelope = Store.in_parents_place if self.in_parents_place else Store.for_parent
-            change = change_of(group, envelope, tuple(self.parent), *change[1:])
-        if self.attributes is not None:
-            change = change_of(group, Store.with_attributes, self.attributes, *run, *change[1:])
-        if self.large_value is not None:
-            change = change_of(group, Store.keep_value, *run, *self.large_value, *change[1:])
-        return change
-
-
 def for_parent(parent: Parent | None, message: Change[int]) -> Change[int]:
     """A message to an actor, such that a run which it starts has this parent, if there is one."""
     if parent is None:
         return message
     group, method, arguments = message
-    return change_of(group, Store.for_parent, tuple(parent), method, arguments)
+    return cast("Change[int]", (group, method, (*arguments, {"parent": tuple(parent)})))
 
 
 def unwrapped(operation: Operation) -> Operation:
@@ -90,6 +50,6 @@ def recipient_of(message: Operation) -> tuple[str, str]:
 
 
 def is_start(operation: Operation) -> bool:
-    """Whether an operation is that of a `Start`."""
+    """Whether an operation starts a run."""
     _, method, _ = unwrapped(operation)
     return method in STARTS

@@ -22,6 +22,7 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.actors.calls import ChangeMethod, Store, StoreReader, change_of, wire_name
+from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import CommitResult, LoadedActor
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.limit_rows import Refusals
@@ -30,7 +31,13 @@ from paxos_ray.machines.actors.schema.run_rows import RunRow, run_rows
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import InvalidClass, TooManyMessages
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import SEED_BYTES, Operation, encode_clock, encode_close
+from paxos_ray.machines.operations import (
+    SEED_BYTES,
+    Operation,
+    encode_clock,
+    encode_close,
+    split_fields,
+)
 from paxos_ray.machines.standard.backlog import ListedLetter
 from paxos_ray.simulation.workloads.actor_collections import Contents, check_stored
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, STATE, WALL_OFFSET_MS, Ledger
@@ -70,7 +77,7 @@ class ActorIsland:
         """A callback that gets the operation of each entry that was applied, or None."""
         self.contents = {0: Contents([], {})} if random.random() < 0.5 else None
         """The contents of the collections in each state, if the actors have any."""
-        self._states = [("state", key) for key in ledger.history]
+        self._states = [("state and failure", key) for key in ledger.history]
         self.append(encode_raise(Feature.STATE_FILE, ()))
         self.append(encode_clock(WALL_OFFSET_MS, bytes(SEED_BYTES)))
         self._session = Session(self)
@@ -191,28 +198,27 @@ class Session:
 
     def apply(self, operation: Operation) -> Any:
         """Apply an operation now. Returns its result, or raises its error."""
-        body = encode_batch(self.name, self._applied + 1, self._applied, [operation])
+        sent = for_level(operation, self._island.replica.level)  # as a client does
+        body = encode_batch(self.name, self._applied + 1, self._applied, [sent])
         self._applied += 1
         result = value_of(self._island.append(body, operation).replies[0])
+        self._island.note(*sent[1:], "->", result)
         _, method, arguments = operation
-        self._island.note(method, arguments, "->", result)
-        if method == wire_name(Store.commit):
-            self._check_commit(arguments, result, [])
-        elif method == wire_name(Store.commit_with_items):
-            commit, _, runs = arguments
-            self._check_commit(commit, result, run_rows(runs))
-        elif method == wire_name(Store.commit_with_permits):
-            commit, _, runs, *_ = arguments
-            outcome, refusals = result
-            self._island.refused = Refusals._make(refusals).queued
-            self._check_commit(commit, outcome, run_rows(runs))
+        if method == wire_name(Store.commit_turns):
+            self._check_commit(arguments, result)
         else:
             self._island.check_operation(method, arguments)
         return result
 
-    def _check_commit(self, commit: Any, result: Any, runs: list[RunRow]) -> None:
+    def _check_commit(self, arguments: tuple[Any, ...], result: Any) -> None:
+        (host, slots), fields = split_fields(arguments)
+        if fields.keys() & {"permits", "begun", "ended"}:
+            result, refusals = result
+            self._island.refused = Refusals._make(refusals).queued
+        outcomes = [fields.get(name, []) for name in Commit._fields[2:]]
+        commit = Commit.parse((host, slots, *outcomes), range(SLOTS))
         accepted = CommitResult._make(result).accepted
-        self._island.check_commit(Commit.parse(commit, range(SLOTS)), accepted, runs)
+        self._island.check_commit(commit, accepted, run_rows(fields.get("runs", [])))
 
 
 class Process:

@@ -23,7 +23,9 @@ from paxos_ray.durable.data.protocol import (
     Request,
 )
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import HostedCode, Outcome, Turn
+from paxos_ray.durable.host.hosted_code import HostedCode
+from paxos_ray.durable.host.slots import Turn
+from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
-from paxos_ray.durable.host.host import CALLER_IDLE_S
+from paxos_ray.durable.host.callers import CALLER_IDLE_S
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema import answers
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment

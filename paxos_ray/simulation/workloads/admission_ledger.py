@@ -18,7 +18,7 @@ from paxos_ray.machines.actors.schema.limit_rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, BLOCKED
 from paxos_ray.machines.actors.tables import Tables
-from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.operations import Operation, split_fields
 from paxos_ray.simulation.workloads import limit_ledger
 from paxos_ray.simulation.world.monitor import Violation
 
@@ -143,9 +143,8 @@ def _resumed_permits(operation: Operation | None) -> list[tuple[str, str]]:
     if operation is None:
         return []
     _, method, arguments = operation
-    if method != wire_name(Store.commit_with_permits):
+    if method != wire_name(Store.commit_turns):
         return []
-    commit, _items, _runs, rows, _begun, _ended = arguments
-    host, *_ = commit
-    permits = map(PermitRow._make, rows)
+    (host, _), fields = split_fields(arguments)
+    permits = map(PermitRow._make, fields.get("permits", ()))
     return [("" if row.is_detached else host, row.permit) for row in permits if row.is_resumed]

@@ -73,12 +73,12 @@ class LimitSchedule(WorkflowSchedule):
 
     def _set_max_runs(self, most: int) -> None:
         self._max_runs = max(self._max_runs, most)
-        self._island.change(Store.set_limits, most, {}, False)
+        self._island.change(Store.set_bounds, most, {}, False)
 
     def _set_limit(self, name: str, bounds: Bounds) -> None:
         highest = self._ledger.limits.highest
         highest[name] = max(highest.get(name, bounds), bounds)
-        self._island.change(Store.set_limits, None, {name: tuple(bounds)}, False)
+        self._island.change(Store.set_bounds, None, {name: tuple(bounds)}, False)
 
     def _check_runs(self) -> None:
         summary = self._island.ask(Store.summary)

@@ -13,8 +13,8 @@ from typing import Final
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import DELETE
 from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
-from paxos_ray.machines.actors.schema.rows import StoredState
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     END_RUN,
@@ -228,9 +228,9 @@ class WorkflowSchedule(ActorSchedule):
         summary = island.ask(Store.summary)
         size = summary["bytes"] + ITEM_BYTES * summary["dead"]
         for key in self._keys:
-            for actor in map(
-                StoredState._make, filter(None, island.ask(Store.fetch, [("state", key)]))
-            ):
+            (fields,) = island.ask(Store.fetch, [("state and failure", key)])
+            if fields is not None:
+                actor = LoadedActor(*fields)
                 size += ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
         if summary["size"] != size:
             raise Violation(

@@ -97,7 +97,7 @@ def test_a_step_that_kills_its_hosts_is_given_up_although_it_waits_in_between(is
 def test_each_kind_of_commit_is_known_to_run_the_code_of_deployed_objects(name):
     """A citizen with another version of Python must not apply it."""
     message = SentRow(0, "counter", "add", (b"",), 0, 0)
-    commit = Commit("host", *[[]] * 8)._replace(messages=[message]).plain()
+    commit = tuple(Commit("host", *[[]] * 8)._replace(messages=[tuple(message)]))
     arguments = {
         "commit_turns": ("host", [], {"messages": [tuple(message)]}),
         "commit": commit,

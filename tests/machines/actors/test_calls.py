@@ -1,4 +1,4 @@
-"""Typed calls of the store are the operations that earlier releases have sent."""
+"""Typed calls of the store, and the operations that they are on islands of each level."""
 
 import re
 from pathlib import Path
@@ -7,15 +7,17 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.actors.calls import Store, change_of, level_of, query_of
+from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.starts import Start, for_parent, is_start, unwrapped
+from paxos_ray.machines.actors.starts import for_parent, is_start, recipient_of, unwrapped
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import with_key
+from paxos_ray.machines.operations import sends_to_code, with_key
 from paxos_ray.machines.values.plain_pickle import dumps, loads
 
 PACKAGE = Path(paxos_ray.__file__).parent
 PARENT = Parent("orders", "sp", "parent", is_cleanup=False)
-START = Start("jobs", "sa", "id", "work", b"payload")
+RUN = "sa", "id"
+START = *RUN, "work", b"payload", b"", True
 
 
 def test_only_the_state_machines_name_operations_by_strings():
@@ -35,35 +37,96 @@ def test_arguments_are_sent_in_order_and_without_defaults():
         query_of("jobs", Store.family, "sa", "id", 3, after=1)
 
 
-def test_a_start_has_its_envelopes_in_the_released_order():
+def test_fields_are_sent_in_one_order_and_without_defaults():
+    assert change_of("jobs", Store.start_run, *START, holder="")[2] == START
+    start = change_of("jobs", Store.start_run, *START, in_parents_place=True, holder="h")
+    assert list(start[2][-1].items()) == [("holder", "h"), ("in_parents_place", True)]
+
+
+@pytest.mark.parametrize("level", [17, 18])
+def test_a_start_has_its_envelopes_in_the_released_order(level):
     given = "acme", None, None
-    start = START._replace(holder="h", parent=PARENT, attributes=given, large_value=("d", "r"))
-    child = "actors.start_child", ("sa", "id", "work", b"payload", b"", True, "h")
-    attributed = given, "sa", "id", "actors.for_parent", (tuple(PARENT), *child)
-    kept = "sa", "id", "d", "r", "actors.with_attributes", attributed
-    change = start.change(is_committed=True)
-    assert loads(dumps(change), True) == ("jobs", "actors.keep_value", kept)
-    assert unwrapped(change) == ("jobs", *child)
+    fields = {
+        "holder": "h",
+        "parent": tuple(PARENT),
+        "attributes": given,
+        "large_value": ("d", "r"),
+    }
+    start = change_of("jobs", Store.start_run, *START, **fields)
+    child = "actors.start_child", (*START, "h")
+    attributed = given, *RUN, "actors.for_parent", (tuple(PARENT), *child)
+    kept = "jobs", "actors.keep_value", (*RUN, "d", "r", "actors.with_attributes", attributed)
+    assert loads(dumps(for_level(start, level)), True) == kept
+    assert for_level(with_key(start, "key", 1, b"digest"), level) == with_key(
+        kept, "key", 1, b"digest"
+    )
+    assert for_level(kept, level) == kept
+    assert for_level(start, Feature.NAMED_FIELDS) == start
+    assert unwrapped(kept) == ("jobs", *child)
+    assert is_start(kept)
+    assert is_start(start)
 
 
 @pytest.mark.parametrize(
-    ("options", "level"),
+    ("method", "arguments", "fields", "level"),
     [
-        ({}, Feature.WORKFLOWS),
-        ({"large_value": ("d", "r")}, Feature.RUN_VALUES),
-        ({"large_value": ("d", "r"), "parent": PARENT}, Feature.FAMILIES),
-        ({"parent": PARENT, "in_parents_place": True}, Feature.SHARED_PLACES),
+        (Store.start_run, START, {}, Feature.WORKFLOWS),
+        (Store.start_run, START, {"large_value": ("d", "r"), "parent": PARENT}, Feature.FAMILIES),
+        (
+            Store.start_run,
+            START,
+            {"parent": PARENT, "in_parents_place": True},
+            Feature.SHARED_PLACES,
+        ),
+        (Store.commit_turns, ("host", []), {}, Feature.DURABLE_ACTORS),
+        (Store.retry_run, RUN, {"keeps_version": True}, Feature.DEPENDENT_RUNS),
+        (Store.change_listed, (*RUN, (), "actors.delete_run", RUN), {}, Feature.RUN_SEARCH),
     ],
 )
-def test_a_start_needs_the_level_of_its_latest_option(options, level):
-    change = START._replace(**options).change(is_committed=False)
-    assert is_start(change)
-    assert level_of(change) == level
+def test_a_change_needs_only_the_level_of_its_oldest_form(method, arguments, fields, level):
+    assert level_of(change_of("jobs", method, *arguments, **fields)) == level
+
+
+def test_a_field_without_an_old_form_is_not_dropped_and_needs_its_level(monkeypatch):
+    fields = Store.changes["start_run"].fields
+    monkeypatch.setitem(fields, "later", fields["holder"]._replace(since=99))
+    start = change_of("jobs", Store.start_run, *START, holder="h", later="value")
+    assert for_level(start, Feature.DEPENDENT_RUNS) == start
+    assert level_of(start) == 99
+
+
+def test_the_messages_of_a_commit_are_translated_with_it():
+    message = for_parent(PARENT, change_of("jobs", Store.deliver, "sa", "work", b"", 0, 0))
+    old = "jobs", "actors.for_parent", (tuple(PARENT), "actors.deliver", ("sa", "work", b"", 0, 0))
+    commit = change_of("jobs", Store.commit_turns, "host", [], messages=[(0, *message, 0, 1)])
+    assert for_level(commit, 18)[1:] == (
+        "actors.commit",
+        ("host", [], [], [], [], [], [(0, *old, 0, 1)], [], []),
+    )
+
+
+def test_a_commit_is_known_to_run_the_code_of_an_object_in_either_form():
+    commit = change_of("jobs", Store.commit_turns, "h", [], messages=[(0, "x", "f", (b"",), 0, 1)])
+    assert sends_to_code(commit)
+    assert sends_to_code(for_level(commit, 18))
+
+
+@pytest.mark.parametrize("level", [17, 18, 19])
+def test_journals_have_the_released_names_of_messages(level):
+    handler = {"is_committed": True}
+    messages = {
+        "start_run": change_of("jobs", Store.start_run, *START, holder="h", parent=tuple(PARENT)),
+        "work": for_parent(PARENT, change_of("jobs", Store.deliver, "sa", "work", b"", 0, 0)),
+        "retry_if_failed": change_of("jobs", Store.retry_run, *RUN, keeps_version=True, **handler),
+        "delete_if_ended": change_of("jobs", Store.delete_run, *RUN, **handler),
+    }
+    for name, message in messages.items():
+        assert recipient_of(for_level(message, level)) == ("jobs", name)
 
 
 def test_other_changes_in_envelopes_are_no_starts():
     post = change_of("jobs", Store.post, "sa", "work", b"", 0, 0)
-    keyed = with_key(for_parent(PARENT, post), "key", 1, b"")
+    keyed = for_level(with_key(for_parent(PARENT, post), "key", 1, b""), 18)
     assert (unwrapped(keyed), is_start(keyed), level_of(keyed)) == (post, False, Feature.FAMILIES)
     keeping = change_of("jobs", Store.keep_value, "sa", "id", "d", "r", "", ())
     assert (unwrapped(keeping), level_of(keeping)) == (keeping, Feature.RUN_VALUES)

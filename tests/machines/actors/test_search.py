@@ -12,7 +12,6 @@ import pytest
 from paxos_ray.machines import LEVEL, Replica, encode_raise
 from paxos_ray.machines.actors.runs import search
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import Commit, SlotCommit
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunRecord, RunRow, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import LARGE_BLOCK_RUNS, Found, RunFilter
 from paxos_ray.machines.errors import InvalidArguments
@@ -63,7 +62,7 @@ class Runs(Store):
         slot = slot_of(key)
         host, epoch = self.fetch("epoch", slot)
         self._commits[slot] = number = self._commits.get(slot, 0) + 1
-        commit = Commit(host, [SlotCommit(slot, epoch, number)], [], [], [], [], [], [], []).plain()
+        commit = host, [(slot, epoch, number)], [], [], [], [], [], [], []
         self.change("commit_with_items", commit, [], [RunRow(slot, key, id, "", state).plain()])
 
     def draw(self, random: Random, count: int, has_attributes: bool = True) -> None:

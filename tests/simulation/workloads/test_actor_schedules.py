@@ -13,8 +13,9 @@ from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.calling import pending_calls
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import HostResponse, Request
-from paxos_ray.durable.host.host import CALLER_IDLE_S, Host
-from paxos_ray.durable.host.slots import HostedCode
+from paxos_ray.durable.host.callers import CALLER_IDLE_S
+from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation import Tally, Workload, record_schedule, run_schedule, shrink
 from paxos_ray.simulation.workloads import actor_schedule
@@ -59,7 +60,7 @@ def test_schedules_hold_if_each_call_counts_as_long(monkeypatch: pytest.MonkeyPa
 
     def with_receipts(host: Host, now: float) -> None:
         host.store.level = LEVEL
-        host._store_marks()
+        host._callers._store_marks()
         flush(host, now)
 
     monkeypatch.setattr(Host, "flush", with_receipts)

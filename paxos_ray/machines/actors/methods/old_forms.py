@@ -65,7 +65,6 @@ from paxos_ray.machines.actors.schema.run_rows import (
     PAGE_FIELDS,
     RUNS,
     STARTS,
-    RunsWithOutput,
 )
 from paxos_ray.machines.actors.turns.hosts import SLOT
 from paxos_ray.machines.context import Context
@@ -80,12 +79,11 @@ from paxos_ray.machines.operations import (
     with_key,
     without_key,
 )
-from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.method_spec import change, since
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,
     NATURAL,
-    POSITIVE,
     TEXT,
     TUPLE,
     ArgumentKind,
@@ -375,22 +373,9 @@ class OldForms(
             new = old._replace(at_once=new.at_once)
         return *new, *bounds_in(present, of_tenant=True)
 
-    # No query is in a log. These can go when no process of release 0.14 is served any more.
-
-    @since(Feature.LATEST_OUTPUT)
-    @query(key=TEXT, id=TEXT, with_reply=FLAG)
-    def run_with_output(self, key: str, id: str, with_reply: bool) -> Fields:
-        """The answer of `run`, in a `RunsWithOutput`."""
-        return self._with_output([self.run(key, id, with_reply)])[:_RELEASED_FIELDS]
-
-    @since(Feature.LATEST_OUTPUT)
-    @query(states=list_of(TEXT), before=POSITIVE, most=POSITIVE)
-    def runs_with_output(self, states: list[str], before: int, most: int) -> Fields:
-        """The answer of `runs`, in a `RunsWithOutput`."""
-        return self._with_output(self.runs(states, before, most))[:_RELEASED_FIELDS]
-
     def _fetch_other(self, request: Fields, left: int) -> tuple[object, int]:
-        """Answer the requests whose answers lack the fields that came later."""
+        """Answer the requests whose answers lack the fields that came later. No query is in a log,
+        so this can be deleted once no process of release 0.14 is served."""
         match request:
             case "state", str(key):
                 if (actor := self._states.get(key)) is None:
@@ -413,8 +398,6 @@ OLD_FORMS_WITHOUT_HOSTS: Final = (
     "set_limits",
 )
 """The old forms that a held island takes."""
-
-_RELEASED_FIELDS: Final = RunsWithOutput._fields.index("versions")
 
 
 # -- to the old forms: all below can be deleted once `OLDEST_SERVED` is `NAMED_FIELDS` or more --

@@ -201,9 +201,6 @@ class ResultRow(NamedTuple):
     reply: bytes
 
 
-_Rows = list[Fields]
-
-
 class Commit(NamedTuple):
     """The outcomes of a host's turns in some slots: the part of `ActorStore.commit_turns` that is
     about actors, their callers and their messages."""
@@ -218,15 +215,9 @@ class Commit(NamedTuple):
     starts: list[StartRow]
     results: list[ResultRow]
 
-    def plain(self) -> tuple[str, _Rows, _Rows, _Rows, _Rows, _Rows, _Rows, _Rows, _Rows]:
-        """The arguments as they are sent."""
-        # Most lists are empty.
-        fields: Fields = self.host, *[rows and plain(rows) for rows in self[1:]]
-        return fields
-
     @classmethod
     def parse(cls, arguments: Fields, accepted: Container[int]) -> Self:
-        """The inverse of `plain`, with only the rows of these slots."""
+        """Give names to plain rows, and keep only those of the `accepted` slots."""
         fields = list(arguments)
         for index, shape in enumerate(_SHAPES, start=1):
             if fields[index]:

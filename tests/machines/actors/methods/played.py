@@ -6,6 +6,8 @@ import pickle
 from typing import Any
 
 from paxos_ray.machines import Replica, encode_pass, encode_raise, value_of
+from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.dependency_rows import RunDependencies
 from paxos_ray.machines.actors.schema.holders import holder_of_run
@@ -19,8 +21,9 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRow,
     RunVersion,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_clock, encode_full
-from tests.machines.actors.group import ROWS, WALL_MS
+from tests.machines.actors.group import WALL_MS
 from tests.machines.shop import Shop
 
 CODE = {
@@ -62,6 +65,11 @@ class Group:
     def change(self, method: str, *arguments: Any) -> Any:
         return value_of(*self.shop.send((self.name, f"actors.{method}", arguments)))
 
+    def call(self, method: Any, *arguments: Any, **fields: Any) -> Any:
+        """Make a change as a client does: in an old form if the island's level needs that."""
+        change = change_of(self.name, method, *arguments, **fields)
+        return value_of(*self.shop.send(for_level(change, self.shop.replica.level)))
+
     def ask(self, method: str, *arguments: Any) -> Any:
         return self.shop.replica.query(self.name, f"actors.{method}", arguments)
 
@@ -95,8 +103,8 @@ class Group:
         self.change("remove", self.host)
         self.host, *_ = self.summary("hosts")[-1]
         assert self.change("join", self.host, self.version, "node", 1)
-        if watch_ms:
-            self.change("claim_and_watch", self.host, list(range(SLOTS)), watch_ms)
+        if watch_ms or self.shop.replica.level >= Feature.NAMED_FIELDS:
+            self.call(Store.claim_slots, self.host, list(range(SLOTS)), keep_ms=watch_ms)
         else:
             self.change("claim", self.host, list(range(SLOTS)))
 
@@ -106,18 +114,15 @@ class Group:
 
     def commit(self, key: str, runs=(), items=(), permits=None, **rows: Any) -> Any:
         """Commit rows, which lack their first field, in the slot of an actor. `permits` are the
-        last three arguments of `commit_with_permits`, whose refusals this returns."""
+        last three fields of `commit_turns`, whose refusals this returns."""
         slot = slot_of(key)
         _, epoch = self.fetch("epoch", slot)
         number = self.commits[slot, epoch] = self.commits.get((slot, epoch), 0) + 1
-        lists = [[(slot, *row) for row in rows.pop(kind, ())] for kind in ROWS]
-        assert not rows
-        commit = self.host, [(slot, epoch, number)], *lists
-        arguments = commit, [(slot, *row) for row in items], [(slot, *row) for row in runs]
-        if permits is None:
-            result, refusals = self.change("commit_with_items", *arguments), None
-        else:
-            result, refusals = self.change("commit_with_permits", *arguments, *permits)
+        rows |= {"items": items, "runs": runs}
+        fields = {kind: [(slot, *row) for row in each] for kind, each in rows.items()}
+        fields |= zip(("permits", "begun", "ended"), permits or (), strict=False)
+        answer = self.call(Store.commit_turns, self.host, [(slot, epoch, number)], **fields)
+        result, refusals = answer if any(permits or ()) else (answer, None)
         assert result[0] == [slot]
         return refusals
 
@@ -138,15 +143,9 @@ class Group:
     def start(self, actor: str, id: str = "r", parent=None, holder="", attributes=None) -> Run:
         """Queue a run, as a program does. `parent` is a plain `Parent`."""
         run = Run(self, f"s{actor}", id)
-        method, arguments = "start_run", (*run.name, "work", b"arguments", b"digest", False)
-        if holder:
-            method, arguments = "start_child", (*arguments, holder)
-        if parent:
-            method, arguments = "for_parent", (parent, f"actors.{method}", arguments)
-        if attributes:
-            arguments = attributes, *run.name, f"actors.{method}", arguments
-            method = "with_attributes"
-        self.change(method, *arguments)
+        fields = {"holder": holder, "parent": parent, "attributes": attributes}
+        given = {name: value for name, value in fields.items() if value}
+        self.call(Store.start_run, *run.name, "work", b"arguments", b"digest", False, **given)
         return run
 
     def begin(self, *names: str, **options: Any) -> Run:

@@ -33,12 +33,24 @@ RELEASED_OPERATIONS = {
     15: """attempt attempts claim_attempt forget_attempt give_up_attempt keep_value
         last_checkpoint note_shortage report_attempt""",
     16: """admit_runs adopt_run cancel_tree commit_with_permits family for_parent free_permits
-        held_runs run_with_output runs_with_output set_limits""",
+        held_runs set_limits""",
     17: """claim_and_watch claim_with_crashes delete_if_ended deployment_of find_runs held_keys
         if_unchanged in_parents_place is_failed_child is_held_by_run move_runs note_drain
         pin_run plan_retry queued_actors retry_child retry_if_failed run_output run_versions
         run_with_version runs_with_versions set_bounds stop_admission timer_calls
         with_attributes""",
+}
+
+
+FIELDS = {
+    "claim_slots": "keep_ms",
+    "commit_turns": """reads states replies handled timers messages starts results items runs
+        permits begun ended""",
+    "delete_run": "force asking is_committed",
+    "deliver": "parent",
+    "post": "parent",
+    "retry_run": "options keeps_version asking is_committed",
+    "start_run": "holder parent in_parents_place attributes large_value",
 }
 
 
@@ -50,6 +62,15 @@ def test_a_released_level_neither_gains_nor_loses_an_operation():
     assert released == {
         name: level for level, names in RELEASED_OPERATIONS.items() for name in names.split()
     }
+
+
+def test_a_field_has_the_same_level_in_each_release():
+    levels = {
+        name: {field: each.since for field, each in spec.fields.items()}
+        for name, spec in ActorStore.changes.items()
+        if spec.fields
+    }
+    assert levels == {name: dict.fromkeys(fields.split(), 19) for name, fields in FIELDS.items()}
 
 
 def test_an_entry_does_the_same_amount_of_work_in_each_release():

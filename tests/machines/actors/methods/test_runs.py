@@ -117,10 +117,10 @@ def test_a_listing_has_the_end_of_each_output(new_group):
     reset = b"reset" + RESET_ENDING
     outputs = [(), (b"1", b"2"), (b"1", reset), (bytes(65_536),), (bytes(65_537),)]
     runs = [group.start(str(n)).begin(output=rows) for n, rows in enumerate(outputs)]
-    _, ends, deployment = group.ask("runs_with_output", [RUNNING], 9, 9)
+    _, ends, deployment, *_ = group.ask("runs_with_versions", [RUNNING], 9, 9)
     assert ends[::-1] == [[], [b"2"], [b"1", reset], [bytes(65_536)], 65_537]
     assert deployment == {"class": "Job", "layouts": ["new"]}
-    assert runs[0].ask("run_with_output", False) == ([runs[0].ask("run", False)], [[]], None)
+    assert runs[0].ask("run_with_version", False)[:3] == ([runs[0].ask("run", False)], [[]], None)
     assert [key for key, *_ in group.ask("runs", [RUNNING, RUNNING], 4, 2)] == ["s2", "s1"]
 
 

@@ -1,0 +1,221 @@
+"""The users' side of a simulated host: a class, its states, and the runner of its methods.
+
+The shipped `Activations` runs and replays the simulated workflows, and reaches the users' code only
+through the interfaces of `durable.runtime.interfaces`. These classes implement them without pickled
+code or threads. An actor's state is just a number, under which the ledger knows the run that has
+produced it, so a state that is lost or stale shows as a wrong number.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+from paxos_ray.durable.collections.owner import ActorCollections
+from paxos_ray.durable.collections.table import ItemChanges
+from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
+from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.host.turn_kinds import TurnKind
+from paxos_ray.durable.host.turn_results import Outcome
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.interfaces import WorkflowRunner
+from paxos_ray.durable.runtime.loaded_run import LoadedRun
+from paxos_ray.durable.runtime.storing import Instance
+from paxos_ray.durable.workflows import journal
+from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
+from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.pickling.exceptions import raised_here
+from paxos_ray.machines.standard.backlog import MAX_WAITING
+from paxos_ray.simulation.workloads.actor_collections import new_collections
+from paxos_ray.simulation.workloads.actor_ledger import GROUP, Run
+from paxos_ray.simulation.workloads.workflow_ledger import (
+    OLD_STATE,
+    WORKFLOW,
+    WorkflowIsland,
+)
+from paxos_ray.simulation.workloads.workflow_methods import ISLAND, Code, SimulatedActor
+from paxos_ray.simulation.world.monitor import Violation
+
+
+class _Class:
+    """The `WorkflowClass` of a `SimulatedActor`. Each argument and signal is a number."""
+
+    name = SimulatedActor.__name__
+    fingerprint = ""
+    version = ""
+    workflows = frozenset([WORKFLOW])
+    transients = ()
+
+    def __init__(self, generation: int, is_pinned: bool) -> None:
+        self.generation = generation
+        self.layouts: Mapping[Any, Any] = {}
+        self.pinned = self.workflows if is_pinned else ()
+        self.functions: Mapping[str, Callable[..., Any]] = {WORKFLOW: SimulatedActor.work}
+
+    def import_guard(self) -> None:
+        return None
+
+    def strictly(self) -> _Class:
+        return self
+
+    def arguments(self, payload: bytes) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        return (int(payload),), {}
+
+    def mismatch_in(self, payload: bytes) -> str:
+        return ""
+
+    def load_value(self, packed: bytes, version: int) -> Any:
+        return pickle.loads(packed)
+
+    def load_error(self, packed: bytes, traceback: str) -> Exception | None:
+        return raised_here(packed)
+
+
+class _States:
+    """The `WorkflowStates` of actors whose states are the numbers of runs in the ledger."""
+
+    def __init__(self, island: WorkflowIsland, version: int) -> None:
+        self._runs = island.ledger.runs
+        self._version = version
+
+    def new_collections(self) -> ActorCollections:
+        return new_collections()
+
+    def outcome(
+        self,
+        turn: Turn,
+        instance: Instance,
+        context: ActorContext,
+        reply: bytes,
+        before: list[ItemChanges] | None,
+    ) -> Outcome:
+        actor: SimulatedActor = instance.object
+        if not actor.has_returned:  # the ledger counts a run once, however often it continues
+            return Outcome(NO_RESULT)
+        number = len(self._runs) + 1
+        timers = self._runs[actor.state].timers if actor.state else {}
+        self._runs[number] = Run(actor.history.job, actor.state, number, timers)
+        return Outcome(NO_RESULT, state=b"%d" % number, version=self._version)
+
+
+class SimulatedRunner:
+    """The `WorkflowRunner` of a version in a simulated host. `code_of` returns the code of each
+    version, and `on_load` is shown each actor that a run loads. The host's wall clock is
+    `offset_ms` ahead of the simulated time."""
+
+    def __init__(
+        self,
+        island: WorkflowIsland,
+        version: int,
+        code_of: Callable[[int], Code],
+        on_load: Callable[[SimulatedActor], None],
+        offset_ms: int,
+    ) -> None:
+        self._ledger = island.ledger
+        self._log = island
+        self._clock = island.clock
+        self._code_of = code_of
+        self._on_load = on_load
+        self.version = version
+        self._offset_ms = offset_ms
+        self.code = _Class(version, code_of(version).is_pinned)
+        self.states = _States(island, version)
+        self.name = GROUP
+        self.id = GROUP
+        self.island: Any = SimpleNamespace(name=ISLAND)  # no simulated method asks it for handles
+        self.functions = self.code.functions
+        self.max_waiting = MAX_WAITING
+        self.application: Any = None
+
+    def full(self) -> Mapping[str, int]:
+        """No store is ever full."""
+        return {}
+
+    def level(self) -> int:
+        """The island's feature level."""
+        return self._log.replica.level
+
+    def warn(self, text: str) -> None:
+        """Fail, since no simulated method gives a reason to warn."""
+        raise AssertionError(f"no simulated method gives a reason to warn: {text}")
+
+    def report_unread(self, key: str, run_id: str, names: list[str]) -> None:
+        """Count that a run has ended with unread signals."""
+        self._ledger.counts["unread signals logged"] += 1
+
+    def report_mistake(self, key: str, run_id: str, text: str, *values: object) -> None:
+        """Ignore a hint for the user."""
+
+    def now_ms(self) -> int:
+        """The host's wall clock."""
+        return self._offset_ms + self._clock.now
+
+    def run(self, turn: Turn) -> Outcome:
+        """Create or migrate an actor."""
+        if turn.kind is not TurnKind.ACTIVATION and self._ledger.happens("constructor raises"):
+            self._ledger.note_failure(turn)
+            return Outcome(encode_error(InvalidArguments("no actor")), "no actor")
+        return Outcome(NO_RESULT, state=turn.actor.state or b"0", version=self.version)
+
+    def needs_migration(self, actor: Actor) -> bool:
+        """Whether this version migrates states, and the actor has an earlier one."""
+        return self._code_of(self.version).migrates and actor.version < self.version
+
+    def load(self, turn: Turn, instance: Instance) -> None:
+        """Give the instance a new actor with the stored state."""
+        assert turn.journal is not None
+        code = self._code_of(self.version)
+        earlier = self._code_of(turn.journal.version.version or self.version)
+        # Code fits a run only if it takes the same steps as the code that the run has last had.
+        code = code._replace(fits=code.fits and code.shape == earlier.shape)
+        instance.object = SimulatedActor(self._ledger, code, int(turn.actor.state or 0))
+        if turn.actor.version > self.version:
+            instance.object.violation = Violation(OLD_STATE, f"{self.version} loads {turn.actor}")
+        self._on_load(instance.object)
+
+    def read_items(self, turn: Turn, request: PageRequest) -> ItemsPage:
+        """Fail, since no simulated workflow has collections."""
+        raise AssertionError("no simulated workflow has collections")
+
+    def read_checkpoint(self, turn: Turn, tag: str) -> None:
+        """All versions can load all checkpoints."""
+
+    def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
+        """The payload for the one argument with which a run continues."""
+        return pickle.dumps(args[0], 5)
+
+    def pack_result(self, result: int, limit: int) -> bytes:
+        """The reply of a run."""
+        return b"%d" % result
+
+
+class _RunInstance(NamedTuple):
+    loaded: LoadedRun
+
+
+class SimulatedActivations(Activations):
+    """The shipped activations, with seeded randomness. It keeps all runs that it has `loaded`: the
+    garbage collector would end their coroutines at times that no seed decides."""
+
+    def __init__(
+        self,
+        island: WorkflowIsland,
+        runner: WorkflowRunner,
+        runner_of: Callable[[int], WorkflowRunner],
+        cache_bytes: int,
+    ) -> None:
+        super().__init__(runner, runner_of, cache_bytes)
+        self._random = island.random
+        self.loaded: list[LoadedRun] = []
+
+    def _new_seed(self) -> str:
+        """A seed states the journal's version, so another version would change every schedule.
+        Version 4 only adds checks of users' functions and classes, which no simulated run has."""
+        return journal.seed_for(3, self._random.randbytes(16).hex())
+
+    def _instance_of(self, loaded: LoadedRun) -> object:
+        self.loaded.append(loaded)
+        return _RunInstance(loaded)
