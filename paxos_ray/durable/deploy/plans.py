@@ -82,8 +82,8 @@ class Wanted(NamedTuple):
         return {} if self.variables is None else self.variables.values
 
     def as_latest(self) -> Wanted:
-        """The same for an embedded island. That has only one program, so no code is outdated there:
-        code that it had before is an edit that was undone."""
+        """These arguments as an embedded island takes them. It has only one program, so no code is
+        outdated there: code that it had before is an edit that was undone."""
         migrations = self.migrations._replace(
             downgrade=True, is_implied=not self.downgrade, is_latest=True
         )

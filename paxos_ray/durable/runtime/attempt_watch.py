@@ -28,12 +28,14 @@ from paxos_ray.machines.errors import HostCrashed, InvalidArguments
 from paxos_ray.wire.errors import InvalidArgument
 
 MAX_LOST_PROCESSES: Final = 5
-"""From this many deaths in a row without a changed checkpoint on, each uses up an attempt."""
+"""The death of a step's process normally costs the step no attempt. But once this many in a row
+have died without a changed checkpoint, each death does."""
 
 _MIN_DEATH_PAUSE_S: Final = 1.0
 
 MAX_WAITS_PER_READ: Final = 30
-"""See `AttemptWatch._wait`."""
+"""While an attempt waits for resources, its record is read less and less often. This is the most
+waits for its process between two reads."""
 
 _NEVER_FOUND: Final = "Ray does not have its process any more"
 

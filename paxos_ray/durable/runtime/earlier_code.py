@@ -28,7 +28,8 @@ KEPT_VERSIONS: Final = 16
 """The number of versions that stay loaded although no run in memory has them."""
 
 IMPORT_WAIT_S: Final = 15.0
-"""The turns of a host wait for so long after an import has begun. Then their runs pause."""
+"""How long turns wait for the import of an earlier version, counted from its beginning. After that,
+their runs pause until it has ended."""
 
 _ADVICE: Final = "Move the run to the current code, with move_runs or `paxos-ray runs move`"
 

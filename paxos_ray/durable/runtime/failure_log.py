@@ -28,7 +28,7 @@ MAX_WAITING: Final = 1_000
 Further ones keep only their text."""
 
 MAX_WAITING_TEXTS: Final = 10_000
-"""Beyond this many, failures are only counted."""
+"""The most failures that wait to be logged. Further ones are only counted."""
 
 
 class FailureLog:

@@ -28,7 +28,8 @@ from paxos_ray.wire.errors import PaxosError
 
 FIRST_DELAY_S: Final = 1.0
 MAX_DELAY_S: Final = 30.0
-"""The time between two attempts at an import doubles from the first to this."""
+"""The longest pause between two attempts at an import. The first is `FIRST_DELAY_S`, and each
+further one is twice as long."""
 
 _RUNS_PER_CALL: Final = 100
 
@@ -39,7 +40,7 @@ class ImportPending(Misfit):
 
 @contextmanager
 def untimed(turn: Turn) -> Iterator[None]:
-    """The time within this does not count towards the limit of a turn."""
+    """The time within this `with` block does not count towards the time limit of a turn."""
     used_s = time.monotonic() - turn.timed_from
     turn.timed_from = inf
     try:

@@ -198,8 +198,10 @@ def _is_pinned(turn: Turn) -> bool:
 
 @contextmanager
 def moving_value(turn: Turn) -> Iterator[None]:
-    """A large value takes as long as the network and the voters need, which is not the method's
-    fault. A limit for that time could pause a run at each replay."""
+    """Within this `with` block, the turn has no time limit, and afterwards its time begins anew.
+
+    Reading or storing a large value takes as long as the network and the voters need, which is not
+    the method's fault. A limit for that time could pause a run at each replay."""
     turn.timed_from = inf
     try:
         yield

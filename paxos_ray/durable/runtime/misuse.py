@@ -50,7 +50,8 @@ _FOREIGN_LOOP_TEXTS: Final = (
     "on an event loop other than the current one",
     "Timeout context manager should be used inside a task",  # aiohttp
 )
-"""asyncio has no class for these errors."""
+"""The texts of the errors for an object of asyncio that is used outside its event loop. These
+errors have no class of their own."""
 _PICKLING_NOTE = (
     "A step runs a copy of your code, which pickle may not find by its name. Keep the code in a "
     "module that Ray's workers can import, not in the main program, and call the step with "
@@ -150,7 +151,7 @@ def is_from_foreign_loop(error: BaseException) -> bool:
 
 
 def check_arguments(method: Callable[..., Any], args: Any, kwargs: Any) -> None:
-    """Raises `InvalidArguments` unless a method takes these."""
+    """Raises `InvalidArguments` unless a method takes these arguments."""
     try:
         cached_signature(method).bind(None, *args, **kwargs)
     except TypeError as error:

@@ -146,7 +146,9 @@ def _stall_by_long_step(host: Host) -> str:
 
 
 def _long_steps(host: Host) -> Iterator[Attempt]:
-    """A step with a time limit has said what is usual. One that waits for a run may take weeks."""
+    """The attempts that take unusually long, and show no progress. Those with a time limit do not
+    count, since that says how long they may take. Nor do those that wait for a run, which may take
+    weeks."""
     times = host.turns.runs.steps.times
     for slot in host.slots.values():
         for step in slot.steps:

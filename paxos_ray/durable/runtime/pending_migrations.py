@@ -19,7 +19,7 @@ from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import state_digest
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ItemsPage, PageRequest
 
-_COMPARISONS: Final = 20  # the states for which a host runs the migrations twice
+_COMPARISONS: Final = 20  # for this many states, a host runs the migrations twice to compare
 _ENTRY_BYTES: Final = 1_000
 
 

@@ -178,7 +178,8 @@ class RunCopies:
 
 
 def _try_loading(runner: Runner, state: bytes) -> None:
-    """Raises `CannotSnapshot`. A query would blame the stored state."""
+    """Raises `CannotSnapshot` unless a copy can be loaded. If a query found that out, its error
+    would blame the stored state."""
     token = current_collections.set(runner.states.new_collections())
     try:
         runner.code.load(state, runner.code.generation, is_copy=True)

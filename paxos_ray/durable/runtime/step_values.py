@@ -151,5 +151,5 @@ def _keep_value(keeper: _Keeper, value: Any) -> Stored[Any] | Exception:
 
 
 def _read_value(stored: Stored[Any]) -> Any:
-    """A Ray task."""
+    """A Ray task that reads a large value for the task of a step."""
     return large_values.with_patience(stored.get)

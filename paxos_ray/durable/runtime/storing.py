@@ -25,7 +25,8 @@ from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, island_full
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 
 CACHE_SHARE: Final = 4
-"""The items of one actor take at most `cache_bytes` divided by this."""
+"""One actor may fill only a share of its host's cache: its items take at most `cache_bytes` divided
+by this number."""
 
 
 class Instance:

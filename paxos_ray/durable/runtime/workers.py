@@ -31,12 +31,16 @@ R = TypeVar("R")
 R_contra = TypeVar("R_contra", contravariant=True)
 
 WAITING_S: Final = 0.001
+"""How long a method that waits may hold up other turns, before another thread becomes the lead."""
+
 COMPUTING_S: Final = 0.02
-"""How long a method may hold up others if it waits, and if it computes."""
+"""How long a method that computes may hold up other turns."""
 
 BATCH: Final = 16
+"""The most turns that a lead begins at once."""
+
 QUICK_S: Final = 0.000_5
-"""The most turns that a lead begins at once, if its last one took less than this time."""
+"""A lead begins several turns at once only if its last one took less than this time."""
 
 IDLE_S: Final = 30.0
 """An unused thread ends after this time."""

@@ -6,9 +6,9 @@ of one deployment, so data that earlier code has written arrives with the presen
 `StateLoader` then matches their fields by name. That is slow, so a pickle that cannot have such a
 class goes to the standard `pickle` instead.
 
-Each deployment has a *generation*, a number that rises with new code and with new migrations.
-States and results are stored with the generation that has written them, which tells which fields
-their classes had then.
+Each deployment has a *generation*, a number that is higher than that of its predecessor. States and
+results are stored with the generation that has written them, which tells which fields their classes
+had then.
 
 States and results are loaded on trial as soon as they are pickled. A value that cannot be loaded
 then fails its own call, which is undone, instead of making the actor unusable after a restart.
@@ -86,7 +86,8 @@ from paxos_ray.machines.pickling.layouts import Layout
 
 
 class FreshValue:
-    """The large pickle that a step of this host has just stored. It saves reading that back."""
+    """The large result that a step of this host has just stored. The workflow's method gets this
+    pickle, so the host need not read it back from the island."""
 
     def __init__(self, pickled: bytes) -> None:
         self._pickled = pickled
@@ -111,20 +112,21 @@ class ActorClass:
         self.generation = deployment["generation"]
         self.fingerprint = deployment["fingerprint"]
         self.version = f"{self.fingerprint} {self.generation}"
-        """A string that changes with the code, and with each new migration. Unlike the version of a
-        deployment, it stays when only settings change."""
+        """Names this code and its generation. It is not the number `Runner.version`."""
         self.fresh_values: WeakValueDictionary[bytes, FreshValue] = WeakValueDictionary()
-        """The fresh large values, by their placeholders. Their attempts hold them."""
+        """The large results that steps have just stored, by their placeholders. Each stays only as
+        long as its attempt."""
 
         program = _passed_by_program(client, group, deployment)
         self._code = code = _load_code(client, group, deployment, program, warn)
         self.cls: Any = code.cls
         self.catalogue = code.catalogue
         self.application = code.catalogue.application
+        self.lend_names = code.lend_names
+        # These find mistakes with shared and global values. `Runner` reports them after each turn.
         self.alarms = code.alarms
         self.shared = code.shared
         self.globals = code.globals
-        self.lend_names = code.lend_names
 
         self.functions: dict[str, Any] = functions_of(self.cls)
         if program is not None:  # the program may patch its class, as tests do
@@ -191,7 +193,7 @@ class ActorClass:
 
     def pack(self, instance: Any) -> bytes:
         """The state of an actor. Raises `CannotSnapshot` unless it can be loaded again."""
-        if type(instance).__name__ != self.cls.__name__:  # a copy may be of a subclass
+        if type(instance).__name__ != self.cls.__name__:  # by name: see `without_finalizer`
             self._warn(
                 f"`self.__class__` is not {self.name}, whose methods all calls run. Keep what "
                 "changes in an attribute"
@@ -455,7 +457,7 @@ def _needs_loader(packed: bytes) -> bool:
 
 
 def _needs_loader_with_rows(packed: bytes) -> bool:
-    """The same where an ORM is in use. The pickle of a database row may name only that library."""
+    """Like `_needs_loader`, where an ORM is in use. The pickle of a row may name only the ORM."""
     return (
         packed.find(b"paxos_ray") >= 0
         or packed.find(b"ray._private") >= 0
