@@ -77,8 +77,8 @@ def add_advice(error: BaseException, execution: Execution) -> None:
 
 
 def unreadable_signals(loaded: LoadedRun, messages: Sequence[Turn]) -> dict[Turn, str]:
-    """Those of the `messages` for a run that are signals which its code cannot load, each with the
-    error with which it dies. In the journal, such a signal would pause the run at each replay."""
+    """The signals among the `messages` for a run that its code cannot load, each with the error
+    with which it dies. In the journal, such a signal would pause the run at each replay."""
     errors = {}
     for message in messages:
         entry = message.delivery.entry

@@ -457,7 +457,7 @@ def _needs_loader(packed: bytes) -> bool:
 
 
 def _needs_loader_with_rows(packed: bytes) -> bool:
-    """Like `_needs_loader`, where an ORM is in use. The pickle of a row may name only the ORM."""
+    """Whether a pickle `_needs_loader`, or may have a database row, which can name only its ORM."""
     return (
         packed.find(b"paxos_ray") >= 0
         or packed.find(b"ray._private") >= 0

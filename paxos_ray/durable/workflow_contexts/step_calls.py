@@ -186,8 +186,8 @@ class StepCalls(ContextOfRun, CallingStep):
         return children
 
     def _awaited_runs(self) -> list[ActorName]:
-        """Those of the `_awaited_actors` that can answer only if their runs go on. So it leaves out
-        the targets of queries. For any thread."""
+        """The `_awaited_actors` that can answer only if their runs go on. So it leaves out the
+        targets of queries. For any thread."""
         calls = self._calls.copy().items()
         changes = (each for each in calls if each[0] not in self._queries)
         called = [target for response, target in changes if target and not response.done()]
