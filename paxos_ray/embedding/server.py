@@ -26,7 +26,6 @@ from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.requests import REQUEST, Handlers, ReadEvents, ReadLimits, ReadSamples
-from paxos_ray.wire.settings import Limits
 
 _LOG_METHODS = "open", "write", "read"
 _LOG_POLL_INTERVAL_S = 0.02
@@ -115,10 +114,6 @@ class EmbeddedServer(IslandServer):
         self.thread.submit(messages.WRITE, encode_open(lifetime_ms), opened)
 
     # -- further methods of the coordinator, and of the citizen -------------------------------
-
-    def limits(self) -> Limits:
-        """See `Coordinator.limits`."""
-        return self.settings.limits
 
     def holders(self, since: Position, _: str | None, limit_s: float) -> tuple[str, ...]:
         """See `Coordinator.holders`."""

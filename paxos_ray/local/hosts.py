@@ -90,13 +90,6 @@ class LocalHosts:
             loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
         elif method == REQUEST:
             spawn(_answer_request(service, PlainRequest(*arguments), done))
-        elif method == "waits_for":
-            waits = spawn(service.present_waits(*arguments))
-            waits.add_done_callback(
-                lambda _: None if waits.cancelled() else done(waits.result(), None)
-            )
-        elif method == "ping":
-            loop.call_soon(done, service.activity(*arguments[1:]), None)
         else:
             loop.call_soon(done, getattr(service, method)(*arguments), None)
 

@@ -97,22 +97,18 @@ def test_the_first_call_goes_by_ray_and_later_ones_by_one_line() -> None:
     play(scenario, Scene())
 
 
-@pytest.mark.parametrize("lacks", [ECHO, "a line"])
-def test_a_citizen_that_has_no_lines_for_clients_is_called_by_ray(
-    lacks: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_citizen_that_has_no_lines_is_called_by_ray(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(citizens, "RECONNECT_DELAY_S", 0.0)
 
     async def scenario(scene: Scene) -> None:
-        if lacks == "a line":
-            scene.address = None
+        scene.address = None
         await scene.ask()
         assert scene.citizen._line_task is not None
         await scene.citizen._line_task
         assert await scene.ask() == "Ray"
         assert (scene.citizen.line, scene.introduced) == (None, 1)
 
-    play(scenario, Scene(lacks))
+    play(scenario, Scene())
 
 
 def test_a_method_that_a_citizen_does_not_serve_by_lines_is_called_by_ray() -> None:

@@ -167,10 +167,6 @@ class LocalServer(IslandServer):
 
     # -- methods of the coordinator -----------------------------------------------------------
 
-    def limits(self) -> Limits:
-        """The island's limits."""
-        return self._limits
-
     def open(self) -> bytes:
         """Open a session."""
         self._check_quorum()

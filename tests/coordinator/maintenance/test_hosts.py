@@ -46,7 +46,7 @@ def test_a_host_without_an_introduction_is_given_up_only_when_probes_fail(
 def test_a_silent_starter_is_restarted_and_a_slow_one_gets_more_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    frozen, kill = Mock(origin=SimpleNamespace(remote=asyncio.Future)), Mock()
+    frozen, kill = Mock(request=lambda _: asyncio.Future()), Mock()
     monkeypatch.setattr(host_environments, "STARTER_TIMEOUT_S", 0.01)
     monkeypatch.setattr("ray.kill", kill)
     environments = host_environments.HostEnvironments(Mock())

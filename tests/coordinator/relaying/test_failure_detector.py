@@ -27,11 +27,11 @@ class Remote:
         self.answer = answer
         self.asked = 0
 
-    def remote(self, *_: object) -> asyncio.Future[None]:
+    def remote(self, *_: object) -> asyncio.Future[int]:
         self.asked += 1
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         if self.answer == "there":
-            future.set_result(None)
+            future.set_result(0)
         elif self.answer == "at work":
             future.set_result(2_000)
         elif self.answer == "dead":
@@ -44,7 +44,7 @@ class Remote:
 class Process:
     def __init__(self, id: str, answer: str) -> None:
         self.probe = Remote(answer)
-        self.turn = self.receive = self.settle = self.sent = self.unreachable = self.probe
+        self.turn = self.receive = self.sent = self.unreachable = self.probe
         self._actor_id = self
         self.id = id
 
