@@ -40,11 +40,9 @@ from paxos_ray.durable.deploy.environment import (
     with_environment,
     with_variables,
 )
-from paxos_ray.durable.deploy.plans import Group, Plan, read_group
-from paxos_ray.durable.deploy.plans import Wanted as Wanted
+from paxos_ray.durable.deploy.plans import Group, Plan, Wanted, read_group
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
-from paxos_ray.durable.deploy.settings import checked_settings as checked_settings
-from paxos_ray.durable.deploy.settings import with_class_options
+from paxos_ray.durable.deploy.settings import checked_settings, with_class_options
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S
