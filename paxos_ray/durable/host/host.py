@@ -54,7 +54,6 @@ from typing import Final
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import BATCH_BYTES, HostResponse, IslandPort, Request
 from paxos_ray.durable.host.awaited import AwaitedActors
-from paxos_ray.durable.host.callers import CALLER_IDLE_S as CALLER_IDLE_S
 from paxos_ray.durable.host.callers import Callers
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.ownership import Ownership
