@@ -423,7 +423,7 @@ class ActorMethod(ObjectMethod):
             if context._is_of(island, target) and self._is_query:
                 target = None  # a query does not wait for the step's own run
             if caller.about and caller.about["methods"].get(self._method):  # it is a query
-                step._note_query(call.response)  # noqa: SLF001 - not for users
+                step._note_query(call.response)
             elif target is not None:
                 step._note_callee(island, step_rows.Callee(*target), call.response)  # noqa: SLF001
         call.origin = context._note_call(island, target, call.response)

@@ -213,7 +213,7 @@ def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:
     context = current_context.get()
     token = yield from acquire(spec)
     if isinstance(context, HandleContext) and lease_ms is None:
-        context._note_grant(spec.handle, token)  # noqa: SLF001 - not for users
+        context._note_grant(spec.handle, token)
     return token
 
 

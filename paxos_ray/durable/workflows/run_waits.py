@@ -143,7 +143,7 @@ class EndWait:
                 self._requests(Blocking(self._client)).note_error(error)
             raise
         if step is not None:
-            step._note_ended(Callee(*self._name))  # noqa: SLF001 - not for users
+            step._note_ended(Callee(*self._name))
         return value
 
     async def _check_ended(self, waiter: Waiter) -> None:
@@ -213,5 +213,5 @@ def _submit(client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) -> F
     context = current_context.get()
     if isinstance(context, CallingContext):
         actor = ActorName(name.group, name.key)
-        context._note_wait(client.island, actor, future)  # noqa: SLF001 - not for users
+        context._note_wait(client.island, actor, future)
     return future
