@@ -49,9 +49,8 @@ class RelayedCall(NamedTuple):
 
 
 class PulseRequest(NamedTuple):
-    """The coordinator `owner` asks a citizen for its next pulse, under the name `key`. `calls` are
-    sealed, `expected` are the citizens that the pulse should go to, and `known` is the number of
-    the government that the coordinator knows."""
+    """How coordinators up to release 0.2.0 asked a citizen for its next pulse. It is no longer
+    sent, but a type keeps its tag for ever, see `tags`."""
 
     owner: str
     key: str

@@ -249,10 +249,9 @@ class Progress:
 
     `underway` says in words which citizens are being added or removed, and what that waits for.
     `news` numbers the changes: pass it to wait for the next one. `line` is where the coordinator
-    accepts lines. `samples` has the fields of each `Sample`, `events` all events, and `environment`
-    the fields of the coordinator's `Environment`, if they were asked for. `founder_error` is the
-    error with which a new island's first citizen has failed to start, if it has.
-    `copied_bytes` says how far the most advanced copy of the state is.
+    accepts lines. `founder_error` is the error with which a new island's first citizen has failed
+    to start, if it has. `copied_bytes` says how far the most advanced copy of the state is. Only
+    `legacy_requests` uses `samples`, `events` and `environment`.
     """
 
     republic: str
