@@ -7,15 +7,17 @@ import time
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
+from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.coordinator.membership import disks, placement
 from paxos_ray.coordinator.membership.nodes import check_size, fitting_nodes
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import run_on_nodes
 from paxos_ray.core.government import Government
-from paxos_ray.island.control import RETRY_DELAY_S, Control, with_grace
+from paxos_ray.island.control import Control, with_grace
 from paxos_ray.island.ray_cluster import TaskFailed, start
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.values.checks import native
@@ -66,14 +68,14 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
 
 def check_releases(client: Client, deadline: Deadline) -> None:
     """Raise `UpgradeNeeded` if a citizen is too old to run beside those that this release would
-    add, and `TimedOut` if none has said its release by the `deadline`."""
-    while client.level < OLDEST_SERVED:  # from that level on, the island has no such citizen
-        if refuse_older_citizens(client.island, citizens_of(client.link)):
-            return
-        if deadline.expired:
-            raise TimedOut(f"island {client.island!r}: none of its citizens answers")
-        client.check()
-        time.sleep(RETRY_DELAY_S)
+    add. An island without a majority may leave that open, and passes."""
+    if client.level >= OLDEST_SERVED:  # from that level on, the island has no such citizen
+        return
+    citizens = citizens_of(client.link)
+    answers = refuse_older_citizens(client.island, citizens)
+    if len(answers) < len(citizens) or not citizens:
+        with suppress(TimedOut):  # the island's level speaks for those that are silent
+            feature_level.require(client, OLDEST_SERVED, deadline.left_s())
 
 
 def _describe_sharing(voters: Sequence[str], nodes: Sequence[Node]) -> str:

@@ -24,6 +24,7 @@ from unittest import SkipTest
 import paxos_ray
 from paxos_ray.wire.settings import CITIZEN
 from tests.support.logged_errors import python_path
+from tests.support.soon import until
 
 COMMITS = {
     "0.1.0": "d096d23b7ad87b5f4e98040dd2b5afed688ede86",
@@ -224,11 +225,25 @@ RENEW = "list(island.renew(timeout_s=LIMIT_S, progress=False).citizens)"
 DEPUTY = "ray.get_actor('deputy', 'paxos_ray/shop')"
 
 
+def ask_restarted(client: Program, call: str) -> Any:
+    """The result of a call of an actor, which must be true. Ray may still be restarting it."""
+
+    def result() -> Any:
+        try:
+            return client.ask(call)
+        except Failed as failed:
+            if {"ActorUnavailableError", "ProcessLost"}.isdisjoint(failed.types):
+                raise
+            return None
+
+    return until(result)
+
+
 def release_of(client: Program, actor: str) -> str:
     """The release that the actor with this name runs."""
     release = "lambda _: sys.modules['paxos_ray'].__version__"
     handle = f"ray.get_actor({actor!r}, 'paxos_ray/shop')"
-    version: str = client.ask(f"ray.get({handle}.__ray_call__.remote({release}))")
+    version: str = ask_restarted(client, f"ray.get({handle}.__ray_call__.remote({release}))")
     return version
 
 

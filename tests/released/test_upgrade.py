@@ -1,5 +1,5 @@
-"""A stored island that release 0.3.0 has launched is renewed to the newest release, and then to
-this one, while clients of both use it. Ray restarts its processes from the classes of 0.3.0."""
+"""It does not matter which release has launched an island. It is renewed to the newest release, and
+then to this one, although Ray restarts its processes from the classes of the first."""
 
 from __future__ import annotations
 
@@ -17,9 +17,11 @@ from tests.released.installed import (
     Failed,
     Packages,
     Program,
+    ask_restarted,
     assert_replicas_agree,
     cluster,
     has_deputy,
+    old_and_new,
     release_of,
     releases_of_citizens,
 )
@@ -28,6 +30,7 @@ from tests.support.soon import until
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 LEVEL_IN_USE = "[sold.value(), island._client.level][1]"
+PEER = "sys.modules['paxos_ray.transport.peer'].Peer"
 SAMPLES = "__import__('importlib').import_module('paxos_ray.island.samples').recent_samples(island)"
 
 HANDLES = {
@@ -114,6 +117,29 @@ def test_an_island_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
 
         counted = [value for client in (old, new) for value in client.ask("counting.stop()")]
         assert sorted(counted) == list(range(1, new.ask("sold.value()") + 1)), "each counts once"
+        assert_replicas_agree(new)
+
+
+def test_an_island_of_the_first_release_is_upgraded(tmp_path: Path) -> None:
+    """Its own `renew` leaves its coordinator, which knows no feature levels."""
+    packages = Packages(tmp_path, "0.1.0")
+    increment = "paxos_ray.attach('shop').counter('sold').increment()"
+    with old_and_new(packages) as (first, new):
+        first.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
+        assert first.ask(increment) == 1
+        until(lambda: has_deputy(first))
+        packages.install_beside(NEWEST)
+        first.ask(RENEW)
+
+        packages.install_beside()
+        with pytest.raises(Failed, match="a renewal has not finished"):
+            new.ask(increment)
+        new.ask("str(island := paxos_ray.attach('shop'))")
+        new.ask(RENEW)
+        assert releases_of_citizens(new) == {paxos_ray.__version__}
+        ask_restarted(new, f"{PEER}({DEPUTY}, island.credentials).alive.remote().get(LIMIT_S)")
+        new.ask("os.kill(island.status().coordinator.pid, 9)")
+        assert new.ask(increment) == 2
         assert_replicas_agree(new)
 
 
