@@ -143,8 +143,9 @@ class RunStarter(NamedTuple):
             client.on_send((self.group, self.key, id))
         loan = sharing = None
         if len(payload) > MESSAGE_BYTES:
-            sharing = RunName(self.group, self.key, id).sharing(client, payload)
             loan = await waiter.lend(self.method, payload)
+            with ending_on_error(loan):  # only now is the client sure to know the feature level
+                sharing = RunName(self.group, self.key, id).sharing(client, payload)
             payload = placeholder(loan.content, is_call=True)
         size = len(payload)  # a replay must count the same, with or without tracing
         if API in sys.modules:

@@ -11,7 +11,6 @@ from paxos_ray import context, step, workflow
 from paxos_ray.durable import status
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.machines.actors.methods import limit_methods
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.support.soon import SOON_S
 
@@ -178,7 +177,7 @@ def test_the_place_is_shared_after_retries_a_snapshot_and_a_kill(island, jobs, i
     assert "queued" not in jobs.status().runs
 
 
-def test_the_option_needs_a_parent_a_start_and_its_feature_level(island, jobs, monkeypatch):
+def test_the_option_needs_a_parent_and_a_start(island, jobs):
     method = jobs["a"].child.options(in_parents_place=True)
     with pytest.raises(paxos_ray.NoContext, match="no parent"):
         method.start()
@@ -186,10 +185,6 @@ def test_the_option_needs_a_parent_a_start_and_its_feature_level(island, jobs, m
         with pytest.raises(paxos_ray.InvalidArgument, match="is for start"):
             call()
     assert jobs.runs() == []
-    monkeypatch.setattr(Feature, "SHARED_PLACES", LEVEL + 1)
-    for wait in ("signal", "detached"):
-        with pytest.raises(paxos_ray.UpgradeNeeded):
-            jobs[wait].parent(wait)
 
 
 def test_there_is_no_alarm_while_another_run_can_make_room(island, jobs, alarms):
