@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.durable.calling.pending_calls import PendingCalls
+from paxos_ray.durable.calling.host_calls import HostCalls
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.host.actor_reads import ActorReads
@@ -112,7 +112,7 @@ def committed_call_runs_again(patch: pytest.MonkeyPatch) -> None:
 @mutant(PROGRESS, run=actors)
 def calls_not_sent_to_the_new_host(patch: pytest.MonkeyPatch) -> None:
     """Numbered calls: a caller sends a new host only the calls that it has never sent."""
-    plant(patch, PendingCalls, "_repeat", "stream.sent = 0", "pass")
+    plant(patch, HostCalls, "_repeat", "stream.sent = 0", "pass")
 
 
 @mutant(ORDER, run=actors)

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.durable.calling import pending_calls
+from paxos_ray.durable.calling import host_calls, pending_calls
 from paxos_ray.simulation.schedules.plan import draw
 from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
@@ -131,7 +131,7 @@ def with_patient_callers(run: Callable[[int], str | None]) -> Callable[[int], st
     def patiently(seed: int) -> str | None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(pending_calls, "PASS_DELAY_S", inf)
-            patch.setattr(pending_calls, "NOTE_INTERVAL_S", inf)
+            patch.setattr(host_calls, "NOTE_INTERVAL_S", inf)
             return run(seed)
 
     patiently.__name__ = f"{run.__name__} and patient callers"

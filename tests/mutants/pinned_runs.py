@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host.moving_runs import MovingRuns
-from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.durable.runtime.version_choice import VersionChoice
 from paxos_ray.machines.actors.runs.versions import RunVersions
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
@@ -22,19 +22,23 @@ def pinned(seed: int) -> str | None:
 @mutant(PINNED, run=pinned)
 def pin_is_ignored(patch: pytest.MonkeyPatch) -> None:
     """A new host replays a pinned run with its own code."""
-    plant(patch, Activations, "_choose_code", "known.is_pinned and not known.is_moving", "False")
+    plant(
+        patch, VersionChoice, "activate", "recorded.is_pinned and not recorded.is_moving", "False"
+    )
 
 
 @mutant(PINNED, run=pinned)
 def migration_before_the_fit(patch: pytest.MonkeyPatch) -> None:
     """Fit comes first: the actor of a run is migrated, although the run then pauses."""
-    plant(patch, Activations, "_choose_code", "known.is_moving or migration", "known.is_moving")
+    plant(patch, VersionChoice, "_activate_with_current_code", "migration is not None", "False")
 
 
 @mutant(OLD_STATE, run=pinned)
 def old_code_gets_a_new_state(patch: pytest.MonkeyPatch) -> None:
     """Old code reads old states: a retry keeps its code, although newer code has had its actor."""
-    plant(patch, Activations, "_pinned_runner", "turn.actor.version > runner.code.generation", "0")
+    plant(
+        patch, VersionChoice, "_pinned_runner", "turn.actor.version > runner.code.generation", "0"
+    )
 
 
 @mutant(HANDOVER, run=pinned)

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_ray.core.errors import InvalidArgument
-from paxos_ray.durable.calling import pending_calls
+from paxos_ray.durable.calling import host_calls, pending_calls
 from paxos_ray.durable.data.deployment_fields import HostSettings
 from paxos_ray.durable.data.protocol import HostResponse, Request
 from paxos_ray.durable.host.callers import CALLER_IDLE_S
@@ -65,7 +65,7 @@ def test_schedules_hold_if_each_call_counts_as_long(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(Host, "flush", with_receipts)
     monkeypatch.setattr(pending_calls, "PASS_DELAY_S", 0.002)
-    monkeypatch.setattr(pending_calls, "NOTE_INTERVAL_S", 0.002)
+    monkeypatch.setattr(host_calls, "NOTE_INTERVAL_S", 0.002)
     deeds = tally_of(range(1160, 1201)).deeds
     assert min(deeds["barrier"], deeds["receipt"]) > 10
 
