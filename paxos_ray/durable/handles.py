@@ -425,7 +425,7 @@ class ActorMethod(ObjectMethod):
             if caller.about and caller.about["methods"].get(self._method):  # it is a query
                 step._note_query(call.response)
             elif target is not None:
-                step._note_callee(island, step_rows.Callee(*target), call.response)  # noqa: SLF001
+                step._note_callee(island, step_rows.Callee(*target), call.response)
         call.origin = context._note_call(island, target, call.response)
 
     # -- messages -------------------------------------------------------------------------------

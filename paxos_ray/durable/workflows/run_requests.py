@@ -145,7 +145,7 @@ class RunRequests:
         a failed child, this may retry it: rule "retried children"."""
         step = calling_step()
         assert step is not None
-        step._note_callee(self._client.island, Callee(*self._name))  # noqa: SLF001
+        step._note_callee(self._client.island, Callee(*self._name))
         status = await self._read_status(timeout_s)
         if status.state != FAILED:
             return not status.has_ended
@@ -428,14 +428,14 @@ class RunRequests:
         """If a timer of the run's actor is calling, a plain `Parent` without an id. The store
         treats that as a failure handler, which may have set the timer to retry later."""
         context = calling_context()
-        if context is None or not context._is_timer_of(self._client.island, self._actor):  # noqa: SLF001
+        if context is None or not context._is_timer_of(self._client.island, self._actor):
             return None
         return tuple(Parent(*self._actor, id="", is_cleanup=False))
 
     def _is_in_handler(self) -> bool:
         """Whether the caller is a failure handler of the run's actor."""
         context = calling_context()
-        return context is not None and context._handles_failures_of(  # noqa: SLF001
+        return context is not None and context._handles_failures_of(
             self._client.island, self._actor
         )
 

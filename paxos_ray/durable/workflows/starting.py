@@ -201,7 +201,7 @@ class RunStarter(NamedTuple):
         actor = ActorName(self.group, self.key)
         text = _OWN_ID_WARNING.format(self.method)
         if isinstance(context := current_context.get(), CallingContext):
-            context._warn_of_own_start(self.client.island, actor, id, text)  # noqa: SLF001
+            context._warn_of_own_start(self.client.island, actor, id, text)
         elif (origin := origin_of_task()) is not None and origin.actor == actor:
             # A Ray task knows only its actor, whose other runs are queued or have ended.
             with suppress(UnknownRun):
