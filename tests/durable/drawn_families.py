@@ -310,6 +310,9 @@ class Trial:
         group = selection.group
         options |= selection.options()
         self.log.append(f"runs {command.__name__} {group} {options}")
+        filters = {
+            name: options.pop(name) for name in run_filters.Filters._fields if name in options
+        }
         output = io.StringIO()
         with (
             pytest.MonkeyPatch.context() as patch,
@@ -325,7 +328,7 @@ class Trial:
                 pause = nullcontext(lambda _: self._island.advance(0))
                 patch.setattr(bulk, "display", lambda *_: pause)
             try:
-                command(self._island.name, group, **options)
+                command(self._island.name, group, filters=run_filters.Filters(**filters), **options)
             finally:
                 self.log.append(f"  > {' '.join(output.getvalue().split())}")
 

@@ -5,7 +5,6 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_ray.client.response import Response
-from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import OutcomeUnknown, TimedOut, UpgradeNeeded, ValueLost
@@ -23,7 +22,7 @@ RUN = large_values.RunName("group", "sa", "run")
 def world(monkeypatch):
     """Has a mock for each function with which the module waits, or reaches the voters."""
     world = Mock()
-    for name in ("time", "fetch", "is_lost", "send", "is_stored", "feature_level", "call_store"):
+    for name in ("time", "fetch", "is_lost", "send", "is_stored", "call_store"):
         monkeypatch.setattr(large_values, name, getattr(world, name))
     monkeypatch.setattr(large_values, "shared_loop", lambda: world.loop)
     world.client.closed_by = None
@@ -124,12 +123,3 @@ def test_a_loan_outlasts_an_interruption_of_its_call(world):
     assert deletions(world) == []
     response.set_result(None)
     assert deletions(world) == ["map.delete"]
-
-
-@pytest.mark.parametrize(
-    ("more", "error"), [(-1, UpgradeNeeded), (0, UpgradeNeeded), (1, TooLarge)]
-)
-def test_an_old_island_refuses_a_loan(world, more, error):
-    world.feature_level.require.side_effect = UpgradeNeeded("renew")
-    with pytest.raises(error):
-        Loan(world.client, bytes(MESSAGE_BYTES + more), "it")
