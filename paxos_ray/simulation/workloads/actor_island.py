@@ -77,7 +77,9 @@ class ActorIsland:
         """A callback that gets the operation of each entry that was applied, or None."""
         self.contents = {0: Contents([], {})} if random.random() < 0.5 else None
         """The contents of the collections in each state, if the actors have any."""
-        self._states = [("state and failure", key) for key in ledger.history]
+        # The store prefetches no rows for this kind of request, unlike for the hosts' kind. That
+        # matters to a `StoredTwin`, which draws a random number for each read of its file.
+        self._states = [("state", key) for key in ledger.history]
         self.append(encode_raise(Feature.STATE_FILE, ()))
         self.append(encode_clock(WALL_OFFSET_MS, bytes(SEED_BYTES)))
         self._session = Session(self)

@@ -375,7 +375,8 @@ class OldForms(
 
     def _fetch_other(self, request: Fields, left: int) -> tuple[object, int]:
         """Answer the requests whose answers lack the fields that came later. No query is in a log,
-        so this can be deleted once no process of release 0.14 is served."""
+        so this can be deleted once no process of release 0.14 is served. The simulator's checks
+        also read a plain state here."""
         match request:
             case "state", str(key):
                 if (actor := self._states.get(key)) is None:
