@@ -228,7 +228,7 @@ class WorkflowSchedule(ActorSchedule):
         summary = island.ask(Store.summary)
         size = summary["bytes"] + ITEM_BYTES * summary["dead"]
         for key in self._keys:
-            (fields,) = island.ask(Store.fetch, [("state and failure", key)])
+            (fields,) = island.ask(Store.fetch, [("state", key)])
             if fields is not None:
                 actor = LoadedActor(*fields)
                 size += ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)

@@ -39,6 +39,7 @@ from paxos_ray.machines.actors.schema.family_rows import (
     Parent,
 )
 from paxos_ray.machines.actors.schema.item_rows import (
+    ITEM_BYTES,
     ITEMS,
 )
 from paxos_ray.machines.actors.schema.limit_rows import (
@@ -382,7 +383,7 @@ class OldForms(
                 if (actor := self._states.get(key)) is None:
                     return None, 0
                 run_id = self._runs.active(key)
-                _, size = self._fetch_actor(key)
+                size = ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
                 return ((*actor, run_id) if run_id else tuple(actor)), size
             case "journal", str(key), int(epoch), str(id), int(start):
                 page, size = self._fetch_journal((key, id), epoch, start, left)
