@@ -242,7 +242,7 @@ class HostCalls:
         self._island.write(registration, 0, partial(self._on_registered, caller))
 
     def _take_part(self, stream: CallStream) -> SlotCalls:
-        """The calls of a stream that its host does not have yet."""
+        """Make the part with the calls that a stream's host lacks, and count them as sent."""
         id = self._routes[stream.slot]
         host = self._hosts.get(id) or self._hosts.setdefault(id, KnownHost(id))
         stream.host = host
@@ -351,8 +351,9 @@ class HostCalls:
                 stream.last_checked = stream.last
         if not lagging:
             return
-        # After a receipt, even a new host gets no gaps filled until a probe shows that it needs
-        # that.
+        # Only hosts that know notes get new receipts. A stream that has sent one needs the probe,
+        # too: its next host gets that receipt in place of the entries for answered calls. If that
+        # host is of release 0.13, it waits for these entries until `_on_probed` has them sent.
         is_needed = any(each.needs_receipt or each.mark < each.receipt.last for _, each in lagging)
         are_known = is_needed and self.probe_hosts(self._now)
         is_crowded = self._listener.is_crowded()

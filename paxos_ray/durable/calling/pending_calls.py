@@ -50,7 +50,8 @@ _UNORDERED: Final = ""
 
 
 class _Pass(NamedTuple):
-    """The `calls` that the next message to an actor is to pass, and the number of their barrier."""
+    """The `calls` that the next message to an actor is to pass. `last` is the number of the
+    *barrier* behind them, a call that runs no method."""
 
     key: str
     calls: dict[int, Call]
@@ -65,8 +66,8 @@ class PendingCalls:
     - `new_id` returns an id for the caller that is never used again.
     - `deliver` gives a response its encoded reply.
     - `leave` gets the weight and the number of finished calls, for the client's flow control.
-    - `is_crowded` says whether that is half full. If so, `park` gets the calls that wait behind
-      runs: see `parked_calls`."""
+    - `is_crowded` says whether the client has used half of the room that flow control allows. If
+      so, `park` gets the calls that wait behind runs: see `parked_calls`."""
 
     def __init__(
         self,
@@ -88,7 +89,8 @@ class PendingCalls:
         self._calls = HostCalls(name, island, exchange, new_id, listener)
         self._posting: dict[Call, None] = {}  # the messages that are on their way to the store
         self._now = 0.0
-        # All of these are by the key of the actor. An actor never has both kinds open at once.
+        # All of these are by the key of the actor, which never has open calls and open messages at
+        # once. Those that keep no order count under `_UNORDERED` instead, which can have both.
         self._open_calls: dict[str, int] = {}
         self._open_messages: dict[str, int] = {}
         self._postponed: dict[str, deque[Call]] = {}
@@ -253,7 +255,7 @@ class PendingCalls:
             self._island.read(query_of(self._name, Store.backlog), then)
 
     def _begin_pass(self, key: str) -> _Pass | None:
-        """End the calls of an actor with a barrier, unless no message may pass them."""
+        """Add a barrier behind the calls to an actor. Returns None if no message may pass them."""
         stream = self._calls.stream_of(key)
         calls = {number: call for number, call in stream.calls.items() if call.key == key}
         # A call that stops others would then stop the later messages, too. One that may be repeated

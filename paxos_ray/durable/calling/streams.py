@@ -6,7 +6,8 @@ has *confirmed* it, for which there are three ways:
 
 - The *low-water mark* goes with each request. It confirms all replies up to a number.
 - A call that waits for long holds back the mark. A `Receipt` then confirms the replies above it.
-- A large reply above the mark is confirmed at once, by a `WireCall` with its number and no key.
+- A large reply above the mark does not wait for a receipt. The next request confirms it, by a
+  `WireCall` with its number and no key.
 
 `host.callers` is the other side.
 """

@@ -10,7 +10,11 @@ keeps these replies, too, and a new owner of the slot reads them before it admit
 
 A reply is kept until the caller has confirmed it. Each request does that with a *low-water mark*:
 the number up to which the caller has all replies. A call that waits for long holds back the mark,
-so the caller then also sends a `Receipt`, which confirms the replies above it.
+so the caller then also sends a `Receipt`, which confirms the replies above it. A large reply above
+the mark is confirmed singly, by an entry with its number and no key.
+
+A receipt travels as a *note*: an entry among the calls that is meant for the host, and not for an
+actor. This has nothing to do with the notes in a run's journal.
 
 `calling.host_calls` is the caller's side, and `host` lists the rules.
 """
@@ -130,7 +134,8 @@ class Callers:
     def _take_calls(self, caller: Caller, part: SlotCalls) -> None:
         slot = self._slots.get(part.slot)
         if slot is None:
-            # `PROBE` is no slot, but the question whether this host knows notes and placeholders.
+            # The caller has to look for the slot's owner. But `PROBE` is no slot: it asks whether
+            # this host knows notes and placeholders.
             caller.moved.append(PROBE_KNOWN if part.slot == PROBE else part.slot)
             return
         stream = slot.streams.get(caller.id) or self.stream_of(slot, caller.id)
@@ -154,7 +159,7 @@ class Callers:
         self.admit(stream)
 
     def _take_note(self, stream: Stream, note: WireCall) -> None:
-        """Handle an entry among the calls that is meant for the host, and not for an actor."""
+        """Take a receipt, or answer the question which of some actors are occupied by runs."""
         if note.method == RECEIPT:
             _take_receipt(stream, Receipt.unpack(note.payload))
             self._marks_to_store[stream] = None

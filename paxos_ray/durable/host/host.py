@@ -9,7 +9,7 @@ outcomes to the store in batches. It keeps nothing durable itself. So whenever i
 
 - `callers` admits calls, and returns their replies.
 - `slot_mail` reads the messages that the store has for the slots.
-- `turns` runs both as turns of actors, and `runs` adds workflows to that.
+- `turns` runs calls and messages as turns of their actors, and `runs` adds workflows to that.
 - `ownership` claims and releases slots.
 - `store_client` sends the reads and commits of all these.
 
@@ -31,11 +31,12 @@ These rules make each call and message change its actor exactly once. Comments c
 - *Low-water mark.* A caller's mark is the number up to which it has got all replies. The commit
   that stores the mark drops these replies, and calls up to the mark are ignored. When the caller's
   session ends, its marks are dropped, and its calls are refused.
-- *Receipts.* While a call holds back that mark, a receipt does the same for the later calls.
+- *Receipts.* An unanswered call holds back that mark. The caller then confirms the later replies
+  by a receipt, which has them dropped, and their calls ignored, in the same way.
 - *Placeholders.* An actor takes no message before the earlier calls of its sender. If these are
   unanswered, the sender first posts a placeholder that names them: see `placeholders`.
-- *Kept calls.* It also posts a copy of each of those calls, in case it ends before they have run.
-  If they are lost all the same, the messages behind them die.
+- *Kept calls.* The sender also posts a copy of each of those calls, in case its process ends before
+  they have run. If a call is lost all the same, the messages behind it die.
 - *Late eviction.* An actor stays in memory until its turns are committed.
 - *Confirmed queries.* A query is answered after the earlier commits of its actor, and after a later
   linearizable read has shown that the epoch still holds.
@@ -95,7 +96,8 @@ class Host:
         self.ended: Exception | None = None
         """Why this host has to end, if so."""
         self.full: dict[str, int] = {}
-        """The stores that have no room for more messages: see `IslandServices.full`."""
+        """The groups that have no room for more messages, and `OVER_QUOTA` if the whole island is
+        full: see `IslandServices.full`."""
         self.slots: dict[int, Slot] = {}
         """The slots that the host owns, by index."""
         self.is_stopping = False
@@ -267,7 +269,7 @@ class Host:
         for slot in list(self.slots.values()):
             self._ownership.forget(slot)
 
-    # -- for the parts, which reach the later ones through these ------------------------------
+    # -- callbacks for `Turns` and `SlotMail`, which are made before `Callers` ----------------
 
     def _confirm(self, slot: Slot, answer: Callable[[], None]) -> None:
         """Call `answer` once a read that begins later has shown that the host still owns the slot:

@@ -103,8 +103,8 @@ class JournalReads:
         self._store.note_read(actor.slot, read, checksum_of(joined), len(joined))
 
     def _on_blocked(self, actor: Actor, run: ActiveRun) -> None:
-        # Without the resumptions that the host has made, the actor can be evicted while it waits,
-        # unless its run has signals.
+        # The run may wait for long. The resumptions that the host has made, whose number is 0, are
+        # dropped, so that the actor can be evicted meanwhile unless its run has signals.
         run.mail = deque(message for message in run.mail if message.number)
         if any(message.method == CANCEL_RUN for message in run.mail):
             self._end_run(actor, "it was cancelled before it began")

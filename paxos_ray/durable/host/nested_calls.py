@@ -2,7 +2,8 @@
 
 Such a method holds a thread, and its own actor, until it has the reply. So whatever delays a nested
 call delays other actors, too, and can end in a deadlock. The host therefore hurries all that is
-ahead of the call. If it runs out of threads all the same, it refuses calls until it moves again.
+ahead of the call. If it runs out of threads all the same, it refuses nested calls one by one, until
+its turns make progress again.
 """
 
 from __future__ import annotations

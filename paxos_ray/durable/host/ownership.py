@@ -1,9 +1,9 @@
 """Makes the slots that a host owns follow the store's assignment.
 
 The store *assigns* each slot to a host, but that host *owns* it only after it has claimed it, which
-it does when no other host owns the slot any more. A host learns of both from its view. If a slot is
-assigned to another host, it lets the running turns end and commit (see `handover`), and then
-releases the slot.
+it does when no other host owns the slot any more. A host regularly reads its *view*, which names
+the assigned host and the owner of each slot that concerns it. If one of its slots is assigned to
+another host, it lets the running turns end and commit (see `handover`), and then releases the slot.
 
 A view can be outdated when it arrives. That does no harm, since the store checks each claim and
 each commit, and the next view corrects what this one has got wrong.
@@ -112,6 +112,7 @@ class Ownership:
     def drain(self, now: float) -> None:
         """Release each slot that is assigned to another host as soon as nothing is lost by that."""
         self._turns.runs.steps.pass_on_results()  # they must not be lost with their slot
+        # While one slot is overdue, all serve nested calls: its turns may wait for any of them.
         is_overdue = any(handover.is_overdue for handover in self._handovers.values())
         for slot, handover in list(self._handovers.items()):
             handover.serves_nested = is_overdue

@@ -4,9 +4,9 @@ A query is *concurrent* if it is marked with `waits=False`, or if a run occupies
 can last for days. Such a query gets an `Actor` of its own: a copy with the last state that a turn
 has left. It then runs beside the turns of the real actor, and never sees their unfinished changes.
 
-The copy has no collections, whose items the query reads from the store. If a later turn has changed
-them by then, the query is *overtaken*, and runs again on a new copy: see `item_reads`. A query that
-is to see inside the run takes a detour first: see `live_queries`.
+The items of collections are not copied, so the query reads them from the store. If a later turn has
+changed them by then, the query is *overtaken*, and runs again on a new copy: see `item_reads`. A
+query with `live=True` first waits for a copy of the run's own `self`: see `live_queries`.
 """
 
 from __future__ import annotations

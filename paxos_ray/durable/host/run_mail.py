@@ -40,8 +40,8 @@ _BATCHED: Final = journal.SIGNAL, journal.NEXT_ATTEMPT
 _HANDLED: Final = Outcome(NO_RESULT)
 
 _UNUSED: Final = Outcome(NO_RESULT, "its run has ended", retry=False)
-"""The outcome of a message that no run has taken. It is reported as dead, but the store makes no
-dead message of it. It keeps a signal with its ended run instead."""
+"""The outcome of a message that no run has taken. The commit calls it dead, but the store removes
+it instead of making a dead message. If it is a signal, the store keeps it with the ended run."""
 
 
 class RunMail:
@@ -132,7 +132,8 @@ def add_following_signals(activation: Turn, run: ActiveRun) -> None:
 def redelivery_of(message: Turn) -> Turn:
     """A new turn for a message that an activation has not used up."""
     entry = message.delivery.entry
-    # An activation has replaced the method. It matters only to `drop`, which looks for signals.
+    # The activation has overwritten the message's method with the workflow's name. From now on,
+    # only `drop` looks at the method, and only for signals.
     method = SIGNAL_RUN if entry and entry.kind == journal.SIGNAL else RESUME_RUN
     return Turn(
         TurnKind.RUN_MESSAGE,

@@ -1,8 +1,9 @@
 """The rows about a run that a host adds to a commit beside the outcome of an activation.
 
-A *note* is a fact about a run that arises while no activation runs, or even after the run's end,
-such as the late result of an attempt that was stopped. The store adds it to the journal and changes
-nothing else. A request for a *permit* asks whether an attempt may begin under its step's limit.
+A *note* is a fact about a run that no activation records, and that may even arise after the run's
+end. An example is the late result of an attempt that was stopped, which the store adds to the
+journal. A note never changes the run's state. A request for a *permit* asks whether an attempt may
+begin under its step's limit.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ def note_attempt(
 ) -> None:
     """Add a note about an attempt to its run's journal, and call `then` after the commit."""
     slot = attempt.actor.slot
-    if slot.forgotten or not attempt.number:  # for the latter, see `StoppedAttempts.disown`
+    # An attempt loses its number when another run gets its run's id: see `StoppedAttempts.disown`.
+    if slot.forgotten or not attempt.number:
         return
     key = attempt.actor.key
     packed = entry._replace(name=attempt.step.key, number=attempt.number).pack()

@@ -1,9 +1,9 @@
 """The values with which the turn of an actor ends.
 
 A running method changes neither the store nor the host's records. Its driver describes all that it
-has done in an `Outcome`, and `outcomes` turns that into rows of one commit. So a turn that is
-cancelled is undone simply by dropping its outcome and its instance. None of these values is stored
-or sent as it is, so they can gain fields freely.
+has done in an `Outcome`, and the module `outcomes` makes the rows of one commit from that. So a
+cancelled turn is undone simply by dropping its outcome and its instance. None of these values is
+stored or sent as it is, so they can gain fields freely.
 """
 
 from __future__ import annotations
