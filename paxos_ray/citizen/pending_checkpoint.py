@@ -78,7 +78,7 @@ class PendingCheckpoint:
 
     def _write(self) -> Position | None:
         writer = self._disk.begin()
-        # No method of this object, or the writer would keep the frozen rows in memory.
+        # This must not be a method of this object. The writer would keep the frozen rows in memory.
         writer.is_outdated = partial(_is_outdated, self._state, self._replica, self._disk)
         if self._rows is None:
             self._write_snapshot(writer)

@@ -102,7 +102,7 @@ class Persistence:
         self.altered = resumed.altered
         self.was_synced = resumed.was_synced
 
-    # -- the log; the caller holds the lock ---------------------------------------------------
+    # -- the log; the caller holds the citizen's lock -----------------------------------------
 
     def durable_part(
         self, outcomes: Sequence[Outcome], top: Position | None
@@ -154,7 +154,7 @@ class Persistence:
         is_in_file = self._state.applied_log.replica.is_in_file
         moving_bytes = self._changed_rows.moving_bytes
         file_bytes = self._state_file.size_bytes if is_in_file or moving_bytes else None
-        conversion = None
+        conversion = None  # while the tables move to the state file: the share that is there
         if moving_bytes:
             conversion = min((file_bytes or 0) / moving_bytes, _MAX_CONVERSION_SHARE)
         return report._replace(
@@ -199,7 +199,8 @@ class Persistence:
             self._start_checkpoint()
 
     def _is_due(self, replica: Replica) -> bool:
-        """Whether enough has changed since the last checkpoint, or the tables should move."""
+        """Whether enough has changed since the last checkpoint, or the tables have grown so large
+        that they should move from memory to the state file."""
         if replica.is_in_file:
             return self._changed_rows.are_due(replica)
         if self._changed_rows.should_move(replica):
@@ -247,8 +248,8 @@ class Persistence:
 
     def rows_if_due(self, applied_s: float = 0.0) -> None:
         """Call this after entries were applied, which took `applied_s` of processor time. If the
-        tables are in the state file, it starts a checkpoint that is due. Their changes could fill
-        the memory before the next tick, since a follower has few ticks."""
+        tables are in the state file, it starts a checkpoint that is due. Otherwise changed rows
+        could fill the memory before the next tick, since only the leader has frequent ticks."""
         self._changed_rows.replay_s += applied_s
         # Before a coordinator calls, a checkpoint would make an unfinished restore look complete.
         if self._state.applied_log.replica.is_in_file and self._state.has_coordinator:
@@ -277,7 +278,7 @@ class Persistence:
             raise StorageError(error.path, error.why) from None
 
     def _try_checkpoint(self, portable: bool = False) -> Position | None:
-        """As `_checkpoint`, but returns None after failures that do the citizen no harm: its log
+        """Call `_checkpoint`, but return None after failures that do the citizen no harm: its log
         still has all that the checkpoint would have had."""
         try:
             return self._checkpoint(portable)

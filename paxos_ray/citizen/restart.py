@@ -116,7 +116,7 @@ class Restart:
             return chain(checkpoint.following, before_tail, stored.entries)
 
         try:
-            if stored.reflected is not None:
+            if stored.reflected is not None:  # the position of the checkpoint, if there is one
                 checkpoint = self._load_checkpoint()
             # The log may have code that only one version of Python can load. If the last start had
             # this version, it has checked the log already, or written it.
@@ -125,7 +125,8 @@ class Restart:
                 state.applied_log.replica.check(chain(entries(), accepted))
         except (ClassNeeded, InvalidSnapshot) as error:
             raise StorageError(file.path, explain_unusable_state(error)) from None
-        # The user has accepted a loss for one start, not for those that Ray makes after a crash.
+        # A user may accept that the replay differs from the log's first run. That holds for one
+        # start, and not for those that Ray makes after a crash.
         lenient = state.identity.accepts_loss and not state.surroundings.was_restarted
         began_s = time.thread_time()
         replayed = replay_log(file.path, state.applied_log, entries(), self._record, lenient)

@@ -253,6 +253,7 @@ class ActorMethod(ObjectMethod):
         return is_query_by_name.get(self._method, is_built_in) is True
 
     def _refuse_own_actor(self) -> None:
+        """Raises `CircularCall` if a step that is a Ray task would wait for its own actor."""
         origin = origin_of_task()
         is_own = origin is not None and origin.actor == (self._object, self._actor)
         if origin is not None and is_own and not self._is_query:
@@ -285,6 +286,7 @@ class ActorMethod(ObjectMethod):
     # -- the operation of a call or a message ---------------------------------------------------
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
+        """The operation for these arguments, and the feature level that it needs."""
         level = FIRST
         if self._options is not NO_OPTIONS:
             self._options.check_not_for_start()
@@ -438,12 +440,14 @@ class ActorMethod(ObjectMethod):
         return finish(ask_recipient(Blocking(self._client), self._object, limit_s))
 
     def _message(self, operation: Operation, size: int) -> Message:
+        """The message that a method sends, which leaves with that method's commit."""
         if lazy_hosts:
             note_use(self._client, self._object)
         delivery = self._for_store(Store.deliver, operation, size)
         return Message(self._client.island, self._object, delivery, 0, size)
 
     def _post(self, operation: Operation, size: int) -> Response[Any]:
+        """Send a program's message. The group's caller keeps it in order with the calls."""
         post = self._for_store(Store.post, operation, size)
         response = self._admit(_payload_of(operation), self.patience_s)
         response.may_repeat = repeater_for(post)

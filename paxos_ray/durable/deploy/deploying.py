@@ -291,7 +291,7 @@ class _Deployer:
         if self._own_hosts is None:
             return
         wanted = self._wanted
-        program = self._passed_code()
+        program = self._passed_code()  # it is used again if the program passes the same code
         is_same = program is not None and (
             program.code is code
             or (source_of(code) is not None and (program.cls, program.code) == (wanted.cls, code))
@@ -345,6 +345,8 @@ class _Deployer:
         summary = call_store(self._client, query_of(self._name, Store.summary), TIMEOUT_S)
         is_as_left = summary["version"] == before["version"] and summary["wanted"] == hosts
         if is_as_left and hosts != before["declared"]:
-            # If no number was declared before, that cannot be restored: the store takes no 0.
+            # The first call restores the number that programs have declared, and the second the one
+            # that an operator may have chosen since. If none was declared, that cannot be restored,
+            # because the store takes no 0.
             self._scale(before["declared"] or before["wanted"], is_declared=True)
             self._scale(before["wanted"], is_declared=False)

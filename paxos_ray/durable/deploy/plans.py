@@ -145,7 +145,7 @@ def planned(client: Client, name: str, wanted: Wanted) -> Deployed:
 def plan_of(
     client: Client, name: str, group: Group | None, wanted: Wanted, limit_s: float | None
 ) -> Plan:
-    """The plan for a group, which is None if it is new. Raises as `deploy` does."""
+    """The plan for a group. Pass None for a new group. Raises as `deploy` does."""
     cls, _ = unwrap(wanted.cls)
     wanted = wanted._replace(cls=cls, settings=checked_settings(wanted.settings))
     if program_hosts(client, cls) is not None:
@@ -208,12 +208,13 @@ def with_stored_fingerprint(
     if source_of(code) is not None:
         return code
     with AtHome(client):
-        version = deployment.stored_version(current, code, wanted.cls, wanted.args, wanted.kwargs)
+        stored = deployment.stored_version(current, code, wanted.cls, wanted.args, wanted.kwargs)
+    # These two fields have the fingerprint as their only key.
     if shapes := code.get("shapes"):
-        code = {**code, "shapes": {version: shapes[code["fingerprint"]]}}
+        code = {**code, "shapes": {stored: shapes[code["fingerprint"]]}}
     if handlers := code.get("on_failure"):
-        code = {**code, "on_failure": {version: handlers[code["fingerprint"]]}}
-    return {**code, "fingerprint": version}
+        code = {**code, "on_failure": {stored: handlers[code["fingerprint"]]}}
+    return {**code, "fingerprint": stored}
 
 
 def keeps_newer_code(current: Deployment, wanted: Wanted, code: Code) -> bool:
@@ -227,7 +228,7 @@ def warn_of_outdated(name: str, class_name: str) -> None:
 
 
 def successor(client: Client, group: Group | None, wanted: Wanted, code: Code) -> Deployment | None:
-    """The next deployment of a group, which is None if it is new. None if nothing would change."""
+    """The next deployment of a group; None if nothing would change. Pass None for a new group."""
     current = None if group is None else group.deployment
     failed_migrations = () if group is None else group.summary["failed migrations"]
     settings = wanted.deployed_settings

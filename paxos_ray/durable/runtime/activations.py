@@ -13,6 +13,9 @@ host commits it before anything else happens. The actor's state is stored only w
 Between activations, the waiting method stays in memory as a `LoadedRun`. The host may drop that at
 any time. The next activation then *replays* the method from its journal, with the code that
 `version_choice` chooses.
+
+Comments in this package cite rules by their names, such as "resumed steps". The manual's page about
+the hosts of durable actors lists them.
 """
 
 from __future__ import annotations
@@ -79,9 +82,9 @@ from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import NestedCall, TooLarge
 
 MAX_CONTINUATIONS: Final = 100
-"""A cancellation is raised where a method waits, so one that only continues as new would never get
-it. After this many continuations, the run ends as if it had been cancelled before its first
-line."""
+"""A cancellation is raised where a method waits. So a method that always continues as new without
+waiting would never get it. If a cancellation has been passed on this many times, the run ends as if
+it had been cancelled before its first line."""
 
 
 class _RunInstance:
@@ -102,8 +105,8 @@ class Activations:
     """Runs the turns of the actors of `runner`. `runner_of` returns the runner of an earlier
     version, and raises `Misfit`. `cache_bytes` is the group's setting of that name.
 
-    The simulator, test islands and checks of new code have subclasses. These replace the methods of
-    the last section, or wrap `_activate`.
+    Hosts use the subclass `WatchedActivations`, which wraps `_activate` to warn of mistakes. The
+    simulator, test islands and checks of new code also replace the methods of the last section.
     """
 
     _has_spans = True  # whether it exports spans, if the program uses tracing
@@ -202,6 +205,8 @@ class Activations:
         execution = loaded.execution
         with loaded.active(turn):
             execution.attempts.level = self._runner.level()
+            # The turn may itself be a message for the run, such as a signal or a cancellation. The
+            # host may have added waiting signals and offers, so that one activation takes them all.
             messages = turn, *turn.delivery.signals
             has_mail = turn.delivery.entry is not None or len(messages) > 1
             unreadable = unreadable_signals(loaded, messages) if has_mail else {}
@@ -217,7 +222,7 @@ class Activations:
             effects = execution.activate(mail, turn.run.events, self._runner.now_ms())
             if loaded.guard:  # the method may have caught the error of a refused import
                 check_guard(loaded.guard, reads_files=False)
-            loaded.size += effects.size - effects.passing_bytes
+            loaded.size += effects.size - effects.passing_bytes  # the run keeps no sent messages
             turn.item_bytes = min(loaded.memory_bytes, self._most_bytes)
             try:
                 self._check(turn, loaded, effects)

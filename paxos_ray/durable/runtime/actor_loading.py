@@ -69,6 +69,7 @@ def load_actor(runner: LoadingRunner, turn: Turn, instance: Instance, stored: by
     """Set `instance.object` from the `stored` state of a turn's actor. Returns whether the turn has
     to store the result of a migration. Raises `MigrationFailed`, `TurnCancelled`."""
     actor = turn.actor
+    # The generations that have written a state tell which migrations it has had: see `Writers`.
     state, writers = Writers.split(stored, actor.version)
     instance.suffix = writers.suffix(runner.deployment)
     if writers.due(runner.deployment):

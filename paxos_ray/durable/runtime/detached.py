@@ -142,8 +142,11 @@ class AttemptProcess:
             if owns_process and (source := source_of(job.deployment)):
                 install(self._client, job.group, source)
             is_guarded = job.deployment.get("guards_imports")
-            if is_guarded:  # other files may not even have the class
-                check_guard(ImportGuard(job.deployment, recorded_code(job.deployment)), True)
+            # The run is pinned, so this node must have its files. They are checked before the code
+            # is loaded, too, since with other files that could fail with a misleading error.
+            if is_guarded:
+                recorded = ImportGuard(job.deployment, recorded_code(job.deployment))
+                check_guard(recorded, reads_files=True)
             runner = self._load_code()
             if is_guarded and (guard := runner.code.import_guard()):
                 check_guard(guard, reads_files=True)

@@ -38,7 +38,8 @@ from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import PaxosError
 
 _STEP_FIELDS: Final = "is_new", "is_cleanup", "failures", "restarts", "redone", "seed", "holds"
-"""The fields of a `Step` that its process gets. It refuses names that its release does not know."""
+"""The fields of a `Step` that the process of a detached attempt gets. That process may be of an
+earlier release, and fails on a name that it does not know."""
 
 _RETRY_DELAY_S: Final = 1.0
 _MAX_IMPORT_DELAY_S: Final = 300.0  # each attempt takes a process, and entries of the journal

@@ -101,7 +101,7 @@ class Runner:
     """Runs the actors called `name` with the code of one `deployment`, in any number of threads.
     Raises `InvalidClass` if that code cannot be loaded.
 
-    - `full`: returns the stores of messages that are full, see `Host.full`.
+    - `full`: returns the stores that have no room for further messages, see `Host.full`.
     - `on_failed_migration`: gets the digest and the error of a migration.
     - `read_items`: waits for a page of a collection of a turn's actor.
     - `notices`: the class that reports warnings and alarms.
@@ -152,7 +152,7 @@ class Runner:
         runs_durable_actors[:] = [True]  # for the advice when a thread lacks a context
 
     def full(self) -> Mapping[str, int]:
-        """The stores of messages that are full: see `Host.full`."""
+        """The stores that have no room for further messages: see `Host.full`."""
         return self._full()
 
     def level(self) -> int:
@@ -187,7 +187,9 @@ class Runner:
         # If the method may have run before, handles warn of calls that would be applied twice.
         is_repeat = turn.attempts or turn.blame.has_lost_host or turn.blame.suspicious
         if is_repeat:
-            repeats[context] = Repeat(turn.method, False, self._client.core, self.warn)
+            repeats[context] = Repeat(
+                turn.method, is_step=False, client=self._client.core, warn=self.warn
+            )
         collections = instance.collections
         collections.reader = partial(self.read_items, turn)
         context_token = current_context.set(context)
@@ -358,6 +360,7 @@ class Runner:
         """The outcome for an error, which a caller gets as `reply`, and a log or status as `text`.
         No caller sees the error of a message, so its first failure is logged."""
         context = self.running[turn]
+        # The method may have acquired locks or permits, which its failure does not release.
         context._warn_of_grants(turn.method)  # noqa: SLF001 - not for users
         retry = _retry_for(error, context)
         if turn.kind in CALLS:
@@ -399,6 +402,7 @@ class Runner:
         if code.globals.checks:
             for text in code.globals.warnings():
                 self.warn(text)
+        # Tasks that outlive the turn refer to its context, and must not keep the actor in memory.
         if instance.loop is not None or code.hosting.shared_loop:
             context._detach()  # noqa: SLF001 - not for users
         if instance.loop is not None:

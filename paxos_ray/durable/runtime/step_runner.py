@@ -10,7 +10,8 @@ Nothing that a step raises leaves this module.
 An attempt can be *stopped* while it runs, as by a timeout or a cancellation, and then it `is_over`.
 A thread cannot be interrupted, so the function may finish its work all the same, and its outcome is
 recorded as a late one. But once the function `has_noticed` the stop, it may have done only a part
-of its work, and the attempt counts as cancelled. If it outlasts its grace, it `is_abandoned`.
+of its work, and the attempt counts as cancelled. If it still runs after the step's `grace_s`, its
+*grace*, it `is_abandoned`.
 """
 
 from __future__ import annotations
@@ -149,7 +150,8 @@ class StepRunner:
             is_plain = type(result) in _PLAIN_RESULTS
             # The handle of a run can be awaited, but a step that has started a run returns it.
             if not is_plain and inspect.isawaitable(result) and not isinstance(result, Run):
-                attempt.is_called = False  # a busy loop may begin it much later
+                # Its work begins only when the event loop gets to it, which may be much later.
+                attempt.is_called = False
                 self._tasks.start(partial(self._continue_in_loop, attempt, result), result)
                 return None
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is

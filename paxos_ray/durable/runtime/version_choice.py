@@ -84,7 +84,8 @@ class VersionChoice:
 
     def handle_failure(self, turn: Turn) -> Outcome:
         """Run the `on_failure` handler of a pinned run with that run's code, if that can still have
-        the actor. Once newer code had changed the actor, the run could not be retried."""
+        the actor. If newer code changed the actor instead, the run could no longer be retried with
+        its own code."""
         version = pinned_version(self._current.id, turn.message_id)
         if version not in (0, self._current.version):
             # The store keeps the code only as long as the run, which may have been deleted.
@@ -118,10 +119,13 @@ class VersionChoice:
         return False
 
     def _pinned_runner(self, turn: Turn, version: int) -> WorkflowRunner:
-        """The runner of a version. Raises `Misfit` if that cannot have the turn's actor."""
+        """The runner of a version. Raises `Misfit` if that cannot have the turn's actor: if its
+        code cannot be loaded, if files that it imports have changed, or if newer code has written
+        the actor's state."""
         runner = self._runner_or_wait(turn, version)
         if guard := runner.code.import_guard():
             check_guard(guard, reads_files=True)
+        # An actor's `version` is the generation of the code that has written its state.
         if turn.actor.version > runner.code.generation:  # rule "old code reads old states"
             raise Misfit(
                 f"it is pinned to version {version}, but newer code has changed its actor. Deploy "

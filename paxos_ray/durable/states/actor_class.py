@@ -193,7 +193,8 @@ class ActorClass:
 
     def pack(self, instance: Any) -> bytes:
         """The state of an actor. Raises `CannotSnapshot` unless it can be loaded again."""
-        if type(instance).__name__ != self.cls.__name__:  # by name: see `without_finalizer`
+        # Only the names are compared, since a copy may be of a subclass: see `without_finalizer`.
+        if type(instance).__name__ != self.cls.__name__:
             self._warn(
                 f"`self.__class__` is not {self.name}, whose methods all calls run. Keep what "
                 "changes in an attribute"
@@ -303,7 +304,7 @@ class ActorClass:
 
     def pack_value(self, value: Any, is_result: bool = True) -> bytes:
         """The pickle of a step's result or checkpoint. Unless it `is_result`, the value is the call
-        of a detached step. Raises anything, unless it can be loaded again."""
+        of a detached step. Raises whatever pickling it, or loading it on trial, raises."""
 
         def reduce(part: Any) -> tuple[Any, ...] | None:
             if is_ray_handle(type(part)):
@@ -337,8 +338,10 @@ class ActorClass:
         `OperationFailed` has its text. A class from `strictly` raises `Mismatch` if the fields of
         the exception's values do not fit."""
         if self._refuses_renames:
+            # This only checks its fields. The pickle has the code of its classes, so the generation
+            # that has written it does not matter.
             try:
-                self.load_value(packed, self.generation)  # only to check its fields
+                self.load_value(packed, self.generation)
             except Mismatch:
                 raise
             except Exception:  # noqa: BLE001 - the method gets only its text

@@ -77,6 +77,6 @@ def value_digest(code: ActorClass, value: Any, payload: bytes) -> bytes:
     checkpoint. Equal values can have different pickles, so the `payload` is only a fallback."""
     try:
         with AtHome(code.client):
-            return content_digest("", ([], {}), (value,), {})
+            return content_digest("", ([], {}), (value,), {})  # as the only argument of a call
     except Exception:  # noqa: BLE001 - it can be pickled, but not be compared
         return blake2b(payload).digest()

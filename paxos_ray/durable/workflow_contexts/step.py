@@ -1,8 +1,8 @@
 """The context of a step, with its output and its checkpoints.
 
-Both are *reported* as entries, to the step's host or to its own process if it is detached, which
-commits them in their order. `emit` does not wait for that, but `checkpoint` does. So a checkpoint
-that has returned implies that all earlier output is durable.
+Both are *reported* as entries, and are committed in their order. The step's host does that, or its
+own process if the step is detached. `emit` does not wait for the commit, but `checkpoint` does. So
+when `checkpoint` has returned, all earlier output is durable.
 
 When a step runs again, followers are normally told that its earlier output is void. But an attempt
 that goes on from a checkpoint will not emit that part again. So its first output says how many of

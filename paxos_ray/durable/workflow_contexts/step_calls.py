@@ -103,7 +103,8 @@ class StepCalls(ContextOfRun, CallingStep):
         return of_run + self._attempt.step.tag if of_run else ""
 
     def _id_for(self, call: Call) -> str:
-        """A function may make other calls when it runs again, so all their arguments count."""
+        """Unlike a workflow's method, a step need not make the same calls when it runs again. So
+        the id depends on the whole content of the arguments, and other calls get other ids."""
         # An attempt that was replaced gets no more ids. If it cleaned up, it might undo calls that
         # the next attempt takes as made.
         if self._attempt.is_replaced:
@@ -179,7 +180,8 @@ class StepCalls(ContextOfRun, CallingStep):
         with self._lock:
             if attempt.failed_children is None:
                 ids = self._ids  # a function that refers to `self` would form a cycle
-                # Only a cancellation gives up the earlier children. An undo may retry them.
+                # After a cancellation, the run must not retry its earlier children. An undo may do
+                # so, and therefore does not count as a cleanup here.
                 parent = parent._replace(is_cleanup=attempt.step.is_cleanup)
                 attempt.failed_children = FailedChildren(parent, lambda: sum(ids.copy().values()))
         children: FailedChildren = attempt.failed_children

@@ -76,8 +76,9 @@ def workflow(
     `delete` of the actor's runs take effect with the commit, as messages do.
 
     A pinned run's own code handles its failure, so that the run can still be retried with that
-    code. The current code does so if the handler is a workflow, if it has changed the actor
-    meanwhile, or if the run's code cannot be loaded. If it lacks the method, the message is dead.
+    code. A handler that is a workflow is pinned to it, too. The current code handles the failure
+    instead if it has changed the actor meanwhile, or if the run's code cannot be loaded. If it then
+    lacks the method, the message is dead, or the handler's run fails.
 
     With `pinned=True`, each run keeps the code with which it has begun: the method, its steps, and
     their classes and constants. Its actor is migrated after the run. `continue_as_new` takes the
@@ -469,6 +470,6 @@ def _checked_label(label: object) -> str | None:
 
 
 def _usable_in_step(argument: Any) -> Any:
-    """A durable collection can only be read while a method of its actor is running. A step runs
-    between those times, so it gets a copy."""
+    """A durable collection can only be read during a turn of its actor. A step runs outside of
+    these turns, so it gets a copy."""
     return argument.copy() if isinstance(argument, DurableCollection) else argument

@@ -171,7 +171,7 @@ class Execution:
         """Whether `arguments` sees the steps. An older journal has no place for what it reads, but
         a replay may still turn this on, to compare two versions of the code."""
         self.reads_functions = version >= Version.FUNCTIONS
-        """The same for `functions`."""
+        """Whether `functions` sees the steps. A replay may turn this on, too."""
         self.undone_starts: Collection[str] = ()
         """See `History.undone_starts`."""
         self.futile_retry = ""
@@ -306,7 +306,9 @@ class Execution:
         self.check_loop()
         if len(self._steps) >= MAX_OPEN_STEPS:
             raise TooLarge(f"a run can wait for {MAX_OPEN_STEPS:,} steps at once: use a semaphore")
-        if self.continuations:  # its output and its late outcomes must not be taken for another's
+        # After `continue_as_new`, the run still has the output of its earlier steps, and may get
+        # their late outcomes. These must not be taken for those of an equal step in this journal.
+        if self.continuations:
             identity += f".{self.continuations}"
         # Equal steps are told apart by their order: rule "step identity".
         occurrence = self._occurrences[identity] = self._occurrences.get(identity, 0) + 1
@@ -344,11 +346,11 @@ class Execution:
         step.holds = self.version >= Version.HOLDERS
         step.is_cleanup = self.is_cancelled
         step.task = asyncio.current_task(self.loop)
-        if self.attempts.recorded:
+        if self.attempts.recorded:  # the journal has attempts that no step has claimed yet
             self.attempts.restore_counts(step)
         if self._drafts is not None:
             self._drafts.add_step(step)
-        if self.loop.orphans:
+        if self.loop.orphans:  # branches of a failed `gather` that go on: see `Step.overtaker`
             self.loop.overtake_orphans(step.task, step.target.name)
         self._steps[step.key] = step
         if step.options.undo:
@@ -451,7 +453,7 @@ class Execution:
             now_ms = max(now_ms, entry.due_ms)
             if timer is not None and timer.due_ms <= entry.due_ms:
                 self._record(entry._replace(since_ms=timer.since_ms), now_ms)
-            else:
+            else:  # no timer is due, so the pause before a step's next attempt is over
                 self._record(Entry(journal.NEXT_ATTEMPT), now_ms)
 
     def _take_offers(self, keys: list[str], now_ms: int) -> None:
@@ -573,7 +575,7 @@ class Execution:
         if entry.kind == journal.FAILED_ATTEMPT:
             step.due_ms = entry.due_ms
             step.is_new = False
-            if not entry.is_lost:
+            if not entry.is_lost:  # the loss of its process uses up none of the step's attempts
                 step.failures += 1
                 step.restarts += entry.is_restart
             if not self.is_replaying:

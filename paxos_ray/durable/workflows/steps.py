@@ -117,7 +117,7 @@ class Step:
     by name, also from a host of another release, so do not rename them."""
 
     key: str
-    """Its name in the journal: its identity, and how often that has occurred in the run."""
+    """The step's name in the journal: its identity, and how often that has occurred in the run."""
     call: Callable[[], Any]
     target: Target
     options: StepOptions
@@ -141,7 +141,7 @@ class Step:
     """When the next attempt begins; 0: at once."""
     first_arguments: FirstArguments | None = None
     redone: int = 0
-    """See `History.redone`."""
+    """Not 0 if a retry of the run has gone back to repeat its work: see `History.redone`."""
     resuming: int = -1
     """The number of the attempt that replaces one that was lost with its host: see `PermitRow`."""
     notes_start: bool = False
@@ -242,7 +242,7 @@ class Attempt:
     permit: str = ""
     """The name of the permit that the host has for it, if its step has a limit."""
     refusal: Entry | None = None
-    """Its outcome, if that limit does not let it begin."""
+    """The attempt's outcome, if that limit does not let it begin."""
     follows_process: bool = False
     """Whether it runs in the host, but must first wait for earlier work: for the processes of
     detached attempts to end, or as an undo for the `awaited` callees."""
@@ -252,7 +252,7 @@ class Attempt:
     # The runtime sets these while it calls the function.
     task: Any = None
     context: Any = None
-    """Its `StepContext`."""
+    """The attempt's `StepContext`."""
     span: Any = None
     """An `OpenSpan`, if its run is traced."""
     is_called: bool = False
@@ -273,7 +273,7 @@ class Attempt:
     reports: int = -1
     """Rises with each report. For a detached attempt, see `AttemptRecord.reports`."""
     on_saved: Callable[[], None] | None = None
-    """Set while it waits for the commit of a checkpoint: see `note_saved`."""
+    """Set while it waits for the commit of its step's checkpoint: see `note_saved`."""
 
     # Its end. An attempt is *stopped* when it is cancelled, times out or is restarted.
     is_over: bool = False
@@ -281,9 +281,12 @@ class Attempt:
     is_replaced: bool = False
     """Whether another attempt takes its place, although it has not failed."""
     has_noticed: bool = False
-    """Whether stopping it has interrupted its coroutine or its Ray task."""
+    """Whether being stopped may have cut its work short, so that it counts as cancelled. That is so
+    if its coroutine or its Ray task was interrupted, or if its function has learnt of the stop, as
+    from `is_cancelled` or a `TurnCancelled`."""
     is_cleaned_up: bool = False
-    """Whether the run's next steps may undo its work, and so wait for it: rule "cleanup waits"."""
+    """Whether an error or a cancellation of the run has stopped it. The run's next steps may then
+    undo its work, so they wait for its end: rule "cleanup waits"."""
     is_abandoned: bool = False
     """Whether it is still running `grace_s` after it was stopped."""
     overtaker: str = ""

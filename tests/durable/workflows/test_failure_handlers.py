@@ -202,6 +202,15 @@ def test_a_pinned_run_is_handled_and_retried_by_its_own_code(island, code, deplo
     assert run.status().version == 1
 
 
+def test_a_handler_that_is_a_workflow_has_the_code_of_its_pinned_run(island, code, deploy):
+    head = "@workflow\n    async def _failed"
+    fail(island, deploy(code("await step(note, 'old')", head=head, options=PINNED, sleep=60)))
+    deploy(code("await step(note, 'new')", head=head, options=PINNED, sleep=60))
+    island.advance(60_000)
+    until(handled)
+    assert handled() == [("old",)]
+
+
 @pytest.mark.parametrize("head", ["def _failed", "def other"])
 def test_old_code_does_not_handle_an_actor_that_new_code_has_changed(island, code, deploy, head):
     fail(island, deploy(code("note('old')", options=PINNED, sleep=60), attempts=1))
