@@ -109,6 +109,8 @@ def test_it_is_refused_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) ->
         new.ask("check_albums(island)")
 
 
+# The new coordinator cannot read the answer of the old deputy, and stops informing it.
+@pytest.mark.may_log("a background task failed: ValueError: too many values to unpack")
 def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> None:
     """This release was installed by mistake, and then a citizen and the coordinator die."""
     packages = Packages(tmp_path, TOO_OLD)
