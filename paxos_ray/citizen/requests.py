@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from paxos_ray.citizen.citizen import Citizen
-from paxos_ray.storage.page_source import PageRequest
+from paxos_ray.storage.page_source import PagePart, PageRequest
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.wire import requests
 from paxos_ray.wire.requests import Handler, RowsAnswer
@@ -27,10 +28,6 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
             return RowsAnswer(part=found.plain())
         return RowsAnswer(snapshot=tuple(found))
 
-    def read_pages(request: requests.ReadPages) -> tuple[Any, ...] | None:
-        part = snapshots.read_pages(PageRequest(request.ticket, request.digests))
-        return None if part is None else tuple(part)
-
     def write_erasure(request: requests.WriteErasure) -> tuple[Any, ...] | None:
         unwritten = snapshots.write_erasure(request.awaited)
         return None if unwritten is None else tuple(unwritten)
@@ -48,6 +45,16 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
             lambda request: snapshots.sender.fetch_streamed(request.key, request.first)
         ),
         requests.ReadRows.handler(read_rows),
-        requests.ReadPages.handler(read_pages),
+        pages_handler(snapshots.read_pages),
         requests.WriteErasure.handler(write_erasure),
     ]
+
+
+def pages_handler(read: Callable[[PageRequest], PagePart | None]) -> Handler:
+    """The handler of `ReadPages` that gets its pages from this function."""
+
+    def read_pages(request: requests.ReadPages) -> tuple[Any, ...] | None:
+        part = read(PageRequest(request.ticket, request.digests))
+        return None if part is None else tuple(part)
+
+    return requests.ReadPages.handler(read_pages)

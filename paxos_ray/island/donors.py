@@ -21,6 +21,7 @@ from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, Snapshot
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
+from paxos_ray.transport.part_calls import PartCalls
 from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.large_values import by_content
 from paxos_ray.wire.reports import Holdings
@@ -39,7 +40,7 @@ class RayDonor:
         self.applied = holdings.applied
         self._client = client
         self._member = member
-        self._fetcher = RowFetcher(member.citizen, CopyPosition(), with_references=True)
+        self._fetcher = RowFetcher(PartCalls(member.citizen), CopyPosition(), with_references=True)
 
     def parts(self) -> Iterator[CopyPart]:
         """See `Donor.parts`."""

@@ -43,6 +43,14 @@ CITIZEN_SIDE_ENTRY: Final = "portray"
 """For requests that must neither wait for a citizen's rounds nor delay them. Ray chooses the thread
 by the method, so they need a second one. Their handlers may run in several threads at once."""
 
+READ_PART: Final = "read_part"
+"""The method of a citizen's lines for the `PART_REQUESTS`, see `transport.part_calls`. Its
+arguments are the fields of a `PlainRequest`. Citizens of 0.13 and 0.14 lack it."""
+
+PART_INTERVAL_S: Final = 0.05
+"""The least time from one part of a copy to the next, if they go by Ray. Its object store then has
+about 20 of them."""
+
 COORDINATOR_ENTRY: Final = "limits"
 DEPUTY_ENTRY: Final = "known"
 HOST_ENTRY: Final = "waits_for"
@@ -221,6 +229,10 @@ class ReadPages(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY):
 
     ticket: bytes
     digests: tuple[bytes, ...]
+
+
+PART_REQUESTS: Final[tuple[type[Request[Any]], ...]] = (ReadRows, ReadPages)
+"""The requests that `READ_PART` takes. Their handlers then run in a thread for copies."""
 
 
 class WriteErasure(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY):

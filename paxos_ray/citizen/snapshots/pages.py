@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.citizen.snapshots import rows
+from paxos_ray.retry import Deadline
 from paxos_ray.storage.page_copy import PageDraft
 from paxos_ray.storage.page_source import PagePart, PageRequest
-from paxos_ray.wire.requests import ReadPages
+from paxos_ray.wire.requests import PART_INTERVAL_S, ReadPages
 
 if TYPE_CHECKING:
-    from paxos_ray.transport.peer import Peer, PendingRequest
+    from paxos_ray.transport.part_calls import Answer, PartCalls
 
 _POLL_INTERVAL_S: Final = 0.02
 
@@ -21,7 +22,9 @@ class PageFetcher:
     """One copy from the citizen `donor` into a `draft`. `before_request` is called before each
     request to the donor."""
 
-    def __init__(self, donor: Peer, draft: PageDraft, before_request: Callable[[], None]) -> None:
+    def __init__(
+        self, donor: PartCalls, draft: PageDraft, before_request: Callable[[], None]
+    ) -> None:
         self.is_complete = False
         """Whether `parts` has ended with the last page, and not with the donor's refusal."""
         self._donor = donor
@@ -40,7 +43,7 @@ class PageFetcher:
             if answer is None:
                 return
             part = PagePart(*answer)
-            if part.next_page == next_page and not part.pieces:  # the donor moves its journal
+            if part.next_page == next_page and not part.pieces:  # the donor is not ready
                 time.sleep(_POLL_INTERVAL_S)
             next_page = part.next_page
             self.is_complete = not part.ticket
@@ -54,8 +57,29 @@ class PageFetcher:
         if time.monotonic() - self._asked_at >= rows.REMINDER_INTERVAL_S:
             self._ask()
 
-    def _ask(self) -> PendingRequest[tuple[Any, ...] | None]:
+    def _ask(self) -> Answer[tuple[Any, ...] | None]:
         self._before_request()
         self._asked_at = time.monotonic()
         request = ReadPages(ticket=self._request.ticket, digests=self._request.digests)
         return self._donor.request(request)
+
+
+class PacedPages:
+    """The donor's end for receivers of 0.14. They ask by Ray, and as fast as they can, which would
+    fill its object store: see `transport.part_calls`. So a request that comes too soon gets a part
+    without pages, after which they wait and ask again."""
+
+    def __init__(self, read: Callable[[PageRequest], PagePart | None]) -> None:
+        self._read = read
+        self._pauses: dict[bytes, tuple[Deadline, PagePart]] = {}  # by the ticket for what follows
+
+    def read(self, request: PageRequest) -> PagePart | None:
+        """The next part, or an empty one."""
+        self._pauses = {key: pause for key, pause in self._pauses.items() if not pause[0].expired}
+        if request.ticket in self._pauses:
+            return self._pauses[request.ticket][1]
+        pause_ends = Deadline(PART_INTERVAL_S)
+        part = self._read(request)
+        if part is not None and part.ticket and part.pieces:
+            self._pauses[part.ticket] = pause_ends, part._replace(pieces=[])
+        return part

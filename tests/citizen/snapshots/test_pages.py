@@ -9,13 +9,14 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.citizen import incoming_copy
-from paxos_ray.citizen.snapshots import installer, rows
+from paxos_ray.citizen.snapshots import installer, pages, rows
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.client.interfaces import NoAnswer, ProcessEnded
 from paxos_ray.storage import page_copy, page_source
 from paxos_ray.storage.page_source import PAGE_BYTES, PagePart, PageRequest
 from paxos_ray.storage.state_copy import CopyPosition, is_up_to_date
 from paxos_ray.storage.state_file import SqliteTransaction
+from paxos_ray.transport import part_calls
 from paxos_ray.wire.requests import ReadPages
 from paxos_ray.wire.signing import NO_SECRET
 
@@ -96,7 +97,7 @@ def join(tmp_path, monkeypatch):
     join = Join(tmp_path)
     donor = SimpleNamespace(request=join.ask)
     monkeypatch.setattr("paxos_ray.transport.ray_calls.find_named", lambda *_: donor)
-    monkeypatch.setattr("paxos_ray.transport.peer.Peer", lambda *_: donor)
+    monkeypatch.setattr(part_calls, "PartCalls", lambda _: donor)
     monkeypatch.setattr(rows.RowFetcher, "pieces", lambda _: [])
     monkeypatch.setattr(rows, "_RETRY_DELAY_S", 0)
     monkeypatch.setattr(page_source, "PAGES_PER_PART", 4)
@@ -290,3 +291,23 @@ def test_a_donor_with_an_outdated_index_sends_rows(join, caplog):
                 raw.write(page)
     join.run(expected=expected)
     assert "its index does not fit its rows" in caplog.text
+
+
+def test_a_receiver_of_0_14_gets_no_further_pages_until_the_pause_is_over(join, monkeypatch):
+    monkeypatch.setattr(pages, "PART_INTERVAL_S", 3_600)
+    paced = pages.PacedPages(join.donor.read_pages)
+    first = paced.read(PageRequest(paced.read(PageRequest()).ticket))
+    assert first.pieces
+    for _ in range(3):
+        assert paced.read(PageRequest(first.ticket)) == first._replace(pieces=[])
+    pause_ends, _ = paced._pauses[first.ticket]
+    pause_ends.at = 0.0
+    assert paced.read(PageRequest(first.ticket)).next_page == 2 * first.next_page
+
+
+def test_a_paced_copy_is_whole(join, monkeypatch):
+    monkeypatch.setattr(pages, "PART_INTERVAL_S", 0.005)
+    monkeypatch.setattr(pages, "_POLL_INTERVAL_S", 0.002)
+    join.donor.read_pages = pages.PacedPages(join.donor.read_pages).read
+    join.run()
+    assert not join.row_bytes

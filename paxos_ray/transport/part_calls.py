@@ -1,0 +1,119 @@
+"""Asks a donor for the parts of its state file, without letting them pile up in Ray's object store.
+
+Ray passes each large answer through that store. It deletes the objects that nobody needs only once
+a second, or when there are a hundred. So a quick copy keeps hundreds of MB there, although its
+reader holds only two parts, and the memory of both processes includes the pages that they touch.
+
+The parts therefore go by a line. Without one, as with a donor of 0.13 or 0.14, they go by Ray at a
+limited rate. The line is not supervised by echoes as others are: a copy of pages begins again when
+an answer is lost, so it is better to wait for a donor that has paused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import weakref
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, Final, Generic, Protocol, TypeVar
+
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.interfaces import CallFailed, NoAnswer
+from paxos_ray.lines.line import Line
+from paxos_ray.transport import ray_shutdown
+from paxos_ray.transport.line_rpc import call_by_line
+from paxos_ray.transport.peer import Peer, try_connect
+from paxos_ray.wire.requests import PART_INTERVAL_S, PART_REQUESTS, READ_PART, Request
+
+MAX_LINES: Final = 3
+"""A copy that has lost this many lines goes on by Ray."""
+
+_INTRODUCTION_TIMEOUT_S: Final = 5.0
+
+A = TypeVar("A")
+A_co = TypeVar("A_co", covariant=True)
+
+
+class Answer(Protocol[A_co]):
+    """A request in progress."""
+
+    def get(self, timeout: float | None = None) -> A_co:
+        """Wait for the answer. Raises `CallFailed`, and the errors of the request's handler."""
+
+
+class PartCalls:
+    """The requests of one copy to its `donor`, from one thread that may wait. The line is closed
+    when this object is dropped."""
+
+    def __init__(self, donor: Peer) -> None:
+        self._donor = donor
+        self._line: Line | None = None
+        self._lines_left = MAX_LINES
+        self._asked_by_ray_at: float | None = None
+
+    def request(self, request: Request[A]) -> Answer[A]:
+        """Send a request. Only those for parts go by the line. The first goes by Ray, since a donor
+        without a state file gets no other."""
+        if type(request) not in PART_REQUESTS:
+            return self._donor.request(request)
+        if self._asked_by_ray_at is not None:
+            if self._lines_left and not (self._line is not None and self._line.methods):
+                self._open_line()
+            if self._line is not None and self._line.methods:
+                return _AnswerByLine(self._line, self._donor, request)
+            time.sleep(max(0.0, self._asked_by_ray_at + PART_INTERVAL_S - time.monotonic()))
+        self._asked_by_ray_at = time.monotonic()
+        return self._donor.request(request)
+
+    def _open_line(self) -> None:
+        """Ask for the donor's address each time, since it has a new one after a restart."""
+        try:
+            address = self._donor.introduce.remote(None).get(_INTRODUCTION_TIMEOUT_S).line
+        except CallFailed:
+            return  # the request fails as well, or the next one tries again
+        line = None
+        if address is not None:
+            connecting = asyncio.run_coroutine_threadsafe(try_connect(address), shared_loop())
+            line = ray_shutdown.wait(connecting, None)
+        if line is not None and READ_PART in line.methods:
+            self._line = line
+            self._lines_left -= 1
+            weakref.finalize(self, _close, line).atexit = False
+            return
+        self._lines_left = 0
+        if line is not None:
+            _close(line)
+
+
+class _AnswerByLine(Generic[A]):
+    """Sends a request by a line, which belongs to the shared event loop."""
+
+    def __init__(self, line: Line, donor: Peer, request: Request[A]) -> None:
+        future: Future[A] = Future()
+
+        def done(answer: Any, error: Exception | None) -> None:
+            if error is None:
+                future.set_result(answer)
+            else:
+                future.set_exception(error)
+
+        self._line = line
+        self._future = future
+        arguments = line, donor.credentials, READ_PART, tuple(request.plain()), done
+        shared_loop().call_soon_threadsafe(call_by_line, *arguments)
+
+    def get(self, timeout: float | None = None) -> A:
+        """See `Answer.get`. A line that gives no answer in time is closed."""
+        try:
+            return ray_shutdown.wait(self._future, timeout)
+        except TimeoutError:
+            if self._future.done():  # the donor has raised it, or has just answered
+                return self._future.result()
+            _close(self._line)
+            raise NoAnswer("no answer") from None
+
+
+def _close(line: Line) -> None:
+    with suppress(RuntimeError):  # the loop is closed at the program's end
+        shared_loop().call_soon_threadsafe(line.close)
