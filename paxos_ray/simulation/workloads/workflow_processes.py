@@ -5,9 +5,13 @@ It runs each activation with the shipped `Activations`, and plays each attempt a
 takes real time: the outcome is given to the host after a delay on the virtual clock, so faults can
 fall in between. `workflow_runners` stands in for the users' code.
 
-The ledger decides by the seed whether each rare event `happens`, and is told what the steps and
-activations do, so that it can check the store against that. Each random draw shifts all later ones,
-so a change of their order here changes the schedule of every seed.
+An attempt is played in one of two ways, as the `Code` of the host's version says. A *short* one is
+a few events on the clock. A *long* one is a coroutine that saves the checkpoints of its step, and
+may be detached: see `long_steps`.
+
+The island's `ledger` decides by the seed whether each rare event `happens`, and is told what the
+steps and activations do, so that it can check the store against that. Each random draw shifts all
+later ones, so a change of their order here changes the schedule of every seed.
 """
 
 from __future__ import annotations
@@ -81,13 +85,15 @@ class WorkflowHost(HostProcess):
         code_of: Callable[[int], Code],
         ray: SimulatedRay,
     ) -> None:
+        # The base class gives `hosted` to its `Host`, so the callbacks must be in it by then.
         self.hosted = self.hosted._replace(
             interrupt_step=self._on_stop,
-            await_processes=lambda attempt: drive(self._admit(attempt)),
+            await_processes=lambda attempt: drive(self._queue_after_processes(attempt)),
         )
         super().__init__(island, id, version, settings, batch_bytes)
         offset_ms = WALL_OFFSET_MS + island.random.choice((0, 0, -100, 100))  # some clocks are off
-        self._replayed: list[SimulatedActor] = []  # those that the present activation has loaded
+        # The instances that the present activation has replayed, one for each code that it tried.
+        self._replayed: list[SimulatedActor] = []
 
         def runner_of(version: int) -> SimulatedRunner:
             return SimulatedRunner(island, version, code_of, self._replayed.append, offset_ms)
@@ -112,22 +118,18 @@ class WorkflowHost(HostProcess):
 
     @property
     def has_runs(self) -> bool:
-        """Whether anything of a run is left in it."""
+        """Whether the host keeps anything of any run. Once all runs have ended, that is a leak."""
         slots = self.host.slots.values()
         actors = (actor for slot in slots for actor in slot.actors.values())
         steps = self._steps
-        attempts = (
-            steps.running,
-            steps.postponed,
-            steps.stopped.deadlines,
-            *(s.steps for s in slots),
-        )
-        has_notes = any(batch.runs for slot in slots for batch in slot.batches)
-        has_actors = any(each.run or each.run_mail or each.instance for each in actors)
-        return any(attempts) or has_notes or has_actors
+        has_attempts = bool(steps.running or steps.postponed or steps.stopped.deadlines)
+        has_slot_attempts = any(slot.steps for slot in slots)
+        has_uncommitted_rows = any(batch.runs for slot in slots for batch in slot.batches)
+        has_loaded_runs = any(each.run or each.run_mail or each.instance for each in actors)
+        return has_attempts or has_slot_attempts or has_uncommitted_rows or has_loaded_runs
 
     def unwind(self) -> None:
-        """End the coroutines of all its runs."""
+        """End the coroutines of all loaded runs, when the simulation is over."""
         for loaded in self._activations.loaded:
             loaded.instance.object.is_dropped = True
             loaded.execution.unwind()
@@ -139,10 +141,14 @@ class WorkflowHost(HostProcess):
         while self.alive and (attempt := self._steps.next()) is not None:
             self._begin(attempt)
 
+    # -- activations and failure handlers -------------------------------------------------------
+
     def _run(self, turn: Turn) -> None:
+        # The turn that starts a run is of another kind, but it also ends in an activation.
+        is_for_run = turn.kind is TurnKind.ACTIVATION or turn.method == WORKFLOW
         if turn.method == HANDLER:
             self._handle_failure(turn)
-        elif turn.kind is not TurnKind.ACTIVATION and turn.method != WORKFLOW:
+        elif not is_for_run:
             super()._run(turn)
         elif self.island.ledger.happens("slow activation"):
             self.after(self.island.delay(), self._activate, turn)
@@ -170,6 +176,7 @@ class WorkflowHost(HostProcess):
         self.after(island.random.choice((0, 20, 200)), self.host.turns.finish, turn, outcome)
 
     def _activate(self, turn: Turn) -> None:
+        """Let a workflow go on, check what it has done, and give the outcome to the host."""
         self._replayed.clear()
         island = self.island
         outcome = self._activations.run(turn)
@@ -179,11 +186,14 @@ class WorkflowHost(HostProcess):
             self._check_update(turn, update)
             if update.state == PAUSED:
                 island.ledger.misfits.add(update.note)
-            elif update.state == FAILED:  # the size of a traceback differs between installations
+            elif update.state == FAILED:
+                # The size of a traceback differs between installations, and sizes decide what goes
+                # into a commit. So with the real error, a seed would not repeat elsewhere.
                 outcome = outcome._replace(run=update._replace(note="an error", reply=b""))
             elif update.state == COMPLETED and outcome.state:
                 # The ledger expects one receipt for each state that was committed, as from a call.
-                receipt = Outgoing((RECEIPTS, "increment", (int(outcome.state),)), 0, 0)
+                increment = RECEIPTS, "increment", (int(outcome.state),)
+                receipt = Outgoing(increment, delay_ms=0, size=0)
                 outcome = outcome._replace(messages=[*outcome.messages, receipt])
         if island.ledger.happens("slow activation"):
             self.after(island.random.choice((2, 20, 300)), self.host.turns.finish, turn, outcome)
@@ -191,17 +201,21 @@ class WorkflowHost(HostProcess):
             self.host.turns.finish(turn, outcome)
 
     def _check_update(self, turn: Turn, update: RunUpdate) -> None:
-        """Only code that does not fit a run may pause it. After an update that `is_put_off`, the
-        run is unloaded and replayed, as it is when its actor must first be migrated."""
+        """Raise a `Violation` if a run is paused, or changes its version, without a reason.
+
+        An update that `is_put_off` unloads the run, so the turn's instance says nothing about it.
+        Then, and if the run was not loaded, the code of the last replay is what must not fit."""
         if turn.kind is TurnKind.ACTIVATION and turn.instance and not update.is_put_off:
             _check_activation(turn.instance.loaded, update.state, update.note)
         elif update.state == PAUSED and self._replayed and self._replayed[-1].fits:
             raise Violation(PATH, f"a trial pauses a run, though it fits: {update.note}")
-        if update.version is not None and update.version.version and update.is_put_off:
-            self._check_migration(turn, update.version.version)
+        new_version = 0 if update.version is None else update.version.version
+        if new_version and update.is_put_off:  # its actor is migrated before the next replay
+            self._check_migration(turn, new_version)
 
     def _check_migration(self, turn: Turn, version: int) -> None:
-        """A run takes this version with the migration of its actor, so it cannot go back."""
+        """A run takes this version with the migration of its actor, so it cannot go back. Raise a
+        `Violation` if the journal has a result of a step that this code would never ask for."""
         assert turn.journal is not None
         earlier = self._code_of(turn.journal.version.version or version)
         entries = map(Entry.unpack, turn.journal.rows)
@@ -210,14 +224,16 @@ class WorkflowHost(HostProcess):
         if earlier.shape != self._code_of(version).shape and RESULT in kinds and RETRY not in kinds:
             raise Violation(PINNED, f"{turn.run_id} is migrated for code that does not fit it")
 
+    # -- attempts at steps ----------------------------------------------------------------------
+
     def _begin(self, attempt: Attempt) -> None:
-        """Begin an attempt at a step. It goes on when it is cancelled, as one in a thread does. An
-        attempt `is_adopted` if an earlier host has begun it, and its process is still running."""
+        """Begin an attempt at a step. A cancellation does not end it, just as it cannot end a real
+        thread."""
         ledger, step = self.island.ledger, attempt.step
         work: Work = step.call()
         self.island.note(self.name, "begins", work, step.key)
         history = ledger.histories[work.job_id]
-        if attempt.is_adopted:
+        if attempt.is_adopted:  # an earlier host has begun it, and its process is still running
             ledger.counts["adopted attempt"] += 1
             history.running[attempt] = None
         else:
@@ -241,7 +257,7 @@ class WorkflowHost(HostProcess):
             )
         entry: Entry | None
         if attempt.is_detached:
-            self._steps.finish(attempt, None)
+            self._steps.finish(attempt, None)  # this only frees its thread: the outcome comes below
             entry = await self._watch(attempt).outcome()
         else:
             self._processes.ray.check_alone(name_of(attempt))
@@ -255,16 +271,19 @@ class WorkflowHost(HostProcess):
             self._steps.finish(attempt, entry)
 
     def _on_stop(self, attempt: Attempt) -> None:
+        """The host no longer wants an attempt. It may die before the attempt's process has ended,
+        which leaves that process to the next host."""
         if attempt.is_detached and self.island.ledger.happens("host dies after a stop"):
             self.after(self.island.delay(), self.kill)
 
-    async def _admit(self, attempt: Attempt) -> None:
+    async def _queue_after_processes(self, attempt: Attempt) -> None:
         """Queue a step that is no longer detached, once its earlier processes are gone."""
         self.island.ledger.counts["step returns to its host"] += 1
         await self._watch(attempt).await_processes()
         self._steps.add([attempt])
 
     def _watch(self, attempt: Attempt) -> AttemptWatch:
+        """The shipped code that starts and follows the process of a detached attempt."""
         job = partial(job_for, attempt)
         observe = partial(self._observe, attempt)
         return AttemptWatch(GROUP, attempt, partial(ask, self), self._processes, job, observe)
@@ -273,12 +292,13 @@ class WorkflowHost(HostProcess):
         self._steps.observe(attempt, record.reports, (self._now_ms() - record.since_ms) / 1000)
 
     def _restart(self, attempt: Attempt) -> None:
+        """Do what the host does for `Run.restart_step`."""
         if not attempt.is_over:
             self._steps.restart(attempt.actor.run, attempt.step.key)
 
     def _begin_short(self, attempt: Attempt, work: Work) -> None:
-        """Play an attempt that makes one call with an idempotency key, which is `pay`, may emit
-        output, and then returns or fails."""
+        """Play an attempt that makes a payment, may emit output, and then returns or fails. The
+        payment is a call with an idempotency key, which must count once for all its attempts."""
         ledger, random, step = self.island.ledger, self.island.random, attempt.step
         ledger.limits.begin(attempt, self)
         self.island.pay(attempt, work.job_id)
@@ -297,9 +317,9 @@ class WorkflowHost(HostProcess):
             entry = error_entry(step, ConnectionError(work.name))
         else:
             entry = Entry(RESULT, step.key, pickle.dumps(tuple(StepResult(work.name, tokens)), 5))
-        self.after(time_ms, self._end, attempt, work, entry)
+        self.after(time_ms, self._end_short, attempt, work, entry)
 
-    def _end(self, attempt: Attempt, work: Work, entry: Entry) -> None:
+    def _end_short(self, attempt: Attempt, work: Work, entry: Entry) -> None:
         ledger = self.island.ledger
         if attempt.is_over:
             # It was given up, and its run may be gone. Even so late, its call must count only once.
@@ -328,10 +348,13 @@ class WorkflowCaller(CallerProcess):
     island: WorkflowIsland
 
     def start(self, way: str, key: str, attributes: tuple[Any, ...] = ()) -> None:
-        """Start a run in one of the `WAYS`; with plain `attributes` only by `start`."""
-        ledger, response = self.island.ledger, Response[Any]()
+        """Start a run of the actor `key` in one of the `WAYS`. The `attributes` are the plain
+        `GivenAttributes`, which only the two ways that name the run's id can pass."""
+        ledger = self.island.ledger
         job = ledger.job(WORKFLOW, key, self.name)
-        call, job.size = Call(key, WORKFLOW, job.payload, response), len(job.payload)
+        job.size = len(job.payload)
+        # As it is, the call goes to a host. With an `operation`, that goes to the log instead.
+        call = Call(key, WORKFLOW, job.payload, Response[Any]())
         match way:
             case "start" | "start with a used id":
                 id = f"run {job.id}" if way == "start" else "used"
