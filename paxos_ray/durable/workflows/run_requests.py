@@ -6,7 +6,7 @@ can reach the store in two ways, which depend on the code that makes it:
 - A program or a step writes it to the log at once, and gets the store's answer or error.
 - A method or a workflow of a durable actor may fail, or run again. So its signals and cancellations
   become messages that leave with the commit of its turn. The same holds for the retries and
-  deletions of a failure handler. The store never refuses such a request, which `is_committed`.
+  deletions of a failure handler. Such a request `is_committed`: its sender gets no error.
 
 The store also needs to know when a run's parent is asking: a parent that has seen its child's
 failure is responsible for it from then on. `machines.actors.runs.dependencies` has these rules.
@@ -92,7 +92,8 @@ _NOT_CHOSEN_YET: Final = 0
 """The version in the answer to a retry, while the run's host has yet to try the current code."""
 
 _MISFIT: Final = "%r keeps version %d, because the current code does not fit it: %s"
-_NO_OPTIONS: Final = pickle.dumps(((), {}), 5)  # the journals of handlers have its digest
+# The store's `NO_OPTIONS` has other bytes, and the journals of handlers have the digest of these.
+_NO_OPTIONS: Final = pickle.dumps(((), {}), 5)
 _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
 
@@ -100,7 +101,8 @@ _RESTART_DELAY_S: Final = 0.1
 class RunRequests:
     """The requests to the store for the run with this `name`. Its `handle` stands for it in errors,
     and in the digests of messages. The `owner` is the run whose code has made or loaded that
-    handle. The methods are described in `Run`."""
+    handle; it counts as the one that asks where no step is calling, as in a thread of a step. The
+    methods are described in `Run`."""
 
     __slots__ = ("_ask", "_client", "_handle", "_name", "_owner", "_waiter")
 
@@ -166,7 +168,8 @@ class RunRequests:
         return await read_status(ask, self._name.key, self._name.id)
 
     async def _take_error(self, status: RunStatus) -> bool:
-        """Tell the store if a run is about to learn of this failure. Returns whether it has."""
+        """If the status is a failure, and the caller is the code of another run, tell the store
+        that this run is about to learn of it. Returns whether the store was told."""
         if status.state != FAILED or self._client.level < Feature.DEPENDENT_RUNS:
             return False
         asking = self._asking_run() or self._owner
@@ -251,6 +254,7 @@ class RunRequests:
                 plain = self._name.keeping(content, plain)
             if key is None:
                 return plain
+            # Digests of calls are the same from this level on, which a new client may not know yet.
             return cast("Change[bool]", key.attach(plain, ([], {}), compared, {}, OLDEST_SERVED))
 
         if self._send_with_turn(operation(is_committed=True), len(payload), (order, *compared)):
@@ -294,6 +298,8 @@ class RunRequests:
         return version
 
     async def _send_retry(self, options: bytes | None, keep_version: bool | None) -> int | None:
+        """The `options` are for the run's host, and say to which step it goes back. Returns None at
+        once if the retry leaves with the turn of a failure handler."""
         if self._is_in_handler():
             if keep_version is False:
                 raise InvalidArgument(
@@ -310,7 +316,8 @@ class RunRequests:
             keep_version = is_automatic and await self._waiter.has_level(Feature.DEPENDENT_RUNS)
         asking = None
         if keep_version or self._asking_run() is not None:
-            await self._waiter.require(Feature.DEPENDENT_RUNS)  # `_asking_run` needs the level
+            # A new client may not know the level yet, and until then `_asking_run` finds nobody.
+            await self._waiter.require(Feature.DEPENDENT_RUNS)
             asking = self._asking_run() or self._asking_timer()
         return await self._write(
             self._operation(
@@ -443,7 +450,8 @@ class RunRequests:
 
     def _send_from_handler(self, change: Operation, *arguments: object) -> bool:
         """Add a handler's change to its turn. If it took effect at once, a handler that runs again
-        would find its own work in the way. Returns False in a step of that handler."""
+        would find its own work in the way. Returns False in a step of that handler, which has no
+        turn, and must write the change itself."""
         _, name = recipient_of(change)
         return self._send_with_turn(change, size=0, call=(name, *arguments))
 
