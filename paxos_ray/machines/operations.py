@@ -66,6 +66,7 @@ def sends_to_code(operation: Operation) -> bool:
             return True
         case _, "actors.commit_turns", (_, _, {"messages": list(messages)}):
             return any(map(_is_sent_to_code, messages))
+        # The earlier forms of a commit, which old logs have: see `actors.methods.old_forms`.
         case _, "actors.commit", (_, _, _, _, _, _, list(messages), _, _):
             return any(map(_is_sent_to_code, messages))
         case _, "actors.commit_with_items" | "actors.commit_with_permits", (tuple(commit), *_):

@@ -9,15 +9,15 @@ from __future__ import annotations
 from typing import Final, cast
 
 from paxos_ray.machines.actors.calls import Change, Store, enclosed_in, wire_name
+from paxos_ray.machines.actors.methods.old_forms import STARTS
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.schema.run_rows import STARTS
 from paxos_ray.machines.operations import Operation, unqualified, without_key
 
 _NAMES_IN_JOURNALS: Final = {
     wire_name(Store.retry_run): "retry_if_failed",
     wire_name(Store.delete_run): "delete_if_ended",
 }
-"""Only failure handlers send these changes as messages."""
+"""The names that journals have for the changes which only failure handlers send as messages."""
 
 
 def for_parent(parent: Parent | None, message: Change[int]) -> Change[int]:

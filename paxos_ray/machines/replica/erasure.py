@@ -13,14 +13,13 @@ from paxos_ray.machines.actors.schema.erasure_rows import (
     aliased_key,
     key_prefixes,
 )
-from paxos_ray.machines.actors.schema.run_rows import STARTS
-from paxos_ray.machines.actors.starts import unwrapped
+from paxos_ray.machines.actors.starts import is_start, unwrapped
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.messages import ObjectMessages
 
-_WITH_DATA: Final = *STARTS, "actors.post", "actors.deliver", "actors.notify_run"
+_MESSAGES: Final = "actors.post", "actors.deliver", "actors.notify_run"
 
 
 def erase_outside(
@@ -55,4 +54,4 @@ def _is_for(group: str, actor: str, message: Operation) -> bool:
         name, method, (key, *_) = unwrapped(message)
     except (TypeError, ValueError):  # it has no arguments, or is malformed
         return False
-    return name == group and method in _WITH_DATA and key == actor
+    return name == group and key == actor and (method in _MESSAGES or is_start(message))

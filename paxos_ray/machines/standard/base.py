@@ -53,7 +53,8 @@ class Standard:
 
     def __init_subclass__(cls, **arguments: Any) -> None:
         super().__init_subclass__(**arguments)
-        bases = [base for base in cls.__bases__ if issubclass(base, Standard)]
+        # The first base comes last, so that its methods win, as they do among the attributes.
+        bases = [base for base in reversed(cls.__bases__) if issubclass(base, Standard)]
         cls.changes = {name: spec for base in bases for name, spec in base.changes.items()}
         cls.queries = {name: spec for base in bases for name, spec in base.queries.items()}
         for name, function in vars(cls).copy().items():

@@ -95,6 +95,13 @@ def test_a_field_without_an_old_form_is_not_dropped_and_needs_its_level(monkeypa
     assert level_of(start) == 99
 
 
+@pytest.mark.parametrize("level", [17, 18])
+def test_a_change_of_a_listed_run_keeps_its_idempotency_key(level):
+    listed = change_of("jobs", Store.change_listed, *RUN, (), "actors.delete_run", RUN)
+    key = "key", 1, b"digest"
+    assert for_level(with_key(listed, *key), level) == with_key(for_level(listed, level), *key)
+
+
 def test_the_messages_of_a_commit_are_translated_with_it():
     message = for_parent(PARENT, change_of("jobs", Store.deliver, "sa", "work", b"", 0, 0))
     old = "jobs", "actors.for_parent", (tuple(PARENT), "actors.deliver", ("sa", "work", b"", 0, 0))

@@ -1,7 +1,8 @@
 """The forms that the store's operations had before `Feature.NAMED_FIELDS`, in both directions.
 
 Each new option used to be another operation, or an envelope around an earlier one. Now there is one
-operation for each job, whose options are named fields. No other module needs the old forms.
+operation for each job, whose options are named fields. Outside of this module, only
+`sends_to_code` names an old form, since it lies in a layer below the store.
 
 `OldForms` turns them into the present operations. Its changes stay for ever: they are in old logs,
 and among the messages that wait in old states. Their names, parameters, levels, answers and errors
@@ -10,7 +11,8 @@ are fixed, and they gain no options.
 `for_level` goes the other way, for a caller whose island is below `Feature.NAMED_FIELDS`. Both
 forms have the same answer, and an island takes the old one at any later level, too. So an operation
 is translated once, when it leaves its client, and is sent again unchanged. The digest of an
-idempotency key is made before that, and does not depend on the form.
+idempotency key is made before that, and does not depend on the form. The few writers without a
+client call `for_level` themselves.
 """
 
 from __future__ import annotations
@@ -24,24 +26,12 @@ from paxos_ray.machines.actors.methods.host_methods import HostMethods
 from paxos_ray.machines.actors.methods.limit_methods import NARROW_LIMITS, LimitMethods, are_bounds
 from paxos_ray.machines.actors.methods.message_methods import MessageMethods
 from paxos_ray.machines.actors.methods.retry_methods import OF_LISTED_RUN, RetryMethods
-from paxos_ray.machines.actors.methods.run_methods import RunMethods
+from paxos_ray.machines.actors.methods.run_methods import WITH_VALUE, RunMethods
 from paxos_ray.machines.actors.methods.start_methods import StartMethods
-from paxos_ray.machines.actors.schema.attribute_rows import (
-    GIVEN_ATTRIBUTES,
-    WITH_ATTRIBUTES,
-    GivenAttributes,
-)
+from paxos_ray.machines.actors.schema.attribute_rows import GIVEN_ATTRIBUTES, GivenAttributes
 from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES
-from paxos_ray.machines.actors.schema.family_rows import (
-    FOR_PARENT,
-    IN_PARENTS_PLACE,
-    PARENT,
-    Parent,
-)
-from paxos_ray.machines.actors.schema.item_rows import (
-    ITEM_BYTES,
-    ITEMS,
-)
+from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, ITEMS
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_RUNS,
     MINUTE_MS,
@@ -61,30 +51,18 @@ from paxos_ray.machines.actors.schema.rows import (
     StateRow,
     TimerRow,
 )
-from paxos_ray.machines.actors.schema.run_rows import (
-    NO_OPTIONS,
-    PAGE_FIELDS,
-    RUNS,
-    STARTS,
-)
+from paxos_ray.machines.actors.schema.run_rows import NO_OPTIONS, PAGE_FIELDS, RUNS, RunRecord
 from paxos_ray.machines.actors.turns.hosts import SLOT
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import (
-    WrongRunState,
-)
+from paxos_ray.machines.errors import WrongRunState
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import (
-    KEYED,
-    Operation,
-    split_fields,
-    with_key,
-    without_key,
-)
+from paxos_ray.machines.operations import KEYED, Operation, split_fields, with_key, without_key
 from paxos_ray.machines.standard.method_spec import change, since
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,
     NATURAL,
+    PLAIN,
     TEXT,
     TUPLE,
     ArgumentKind,
@@ -94,13 +72,31 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
+STARTS: Final = "actors.start_run", "actors.start_child"
+"""The changes that create a run, once their envelopes are removed."""
+
+_FOR_PARENT: Final = "actors.for_parent"
+_IN_PARENTS_PLACE: Final = "actors.in_parents_place"
+_WITH_ATTRIBUTES: Final = "actors.with_attributes"
 _MESSAGES: Final = "actors.post", "actors.deliver"
+_OLD_RETRIES: Final = "actors.retry_run_with", "actors.retry_for"
+
+# What each envelope may enclose. The descriptions are in replicated errors.
 _START: Final = ArgumentKind("a start", lambda value: value in STARTS)
 _START_OR_MESSAGE: Final = ArgumentKind(
     "a start or a message", lambda value: value in STARTS + _MESSAGES
 )
 _START_OR_ENVELOPE: Final = ArgumentKind(
-    "a start", lambda value: value in (*STARTS, FOR_PARENT, IN_PARENTS_PLACE)
+    "a start", lambda value: value in (*STARTS, _FOR_PARENT, _IN_PARENTS_PLACE)
+)
+_WITH_VALUE_OR_START: Final = ArgumentKind(
+    WITH_VALUE.description,
+    lambda value: (
+        WITH_VALUE.fits(value) or _START_OR_ENVELOPE.fits(value) or value == _WITH_ATTRIBUTES
+    ),
+)
+_OF_LISTED_RUN: Final = ArgumentKind(
+    OF_LISTED_RUN.description, lambda value: OF_LISTED_RUN.fits(value) or value in _OLD_RETRIES
 )
 
 
@@ -126,6 +122,7 @@ _OUTCOMES: Final = "states", "replies", "handled", "timers", "messages", "starts
 
 
 def _reads_in(slots: list[Fields]) -> list[Fields]:
+    """The plain `SlotReads` in plain `_CheckedSlotCommit`s."""
     return [(slot, loaded) for slot, _, _, loaded in slots]
 
 
@@ -142,13 +139,16 @@ class OldForms(
     RunMethods,
     StartMethods,
 ):
-    """A base of `ActorStore`.
+    """The first base of `ActorStore`, so that it can override the others.
 
-    An envelope applies the change inside it as an operation of its own, and then does the part of
-    the present operation for its one option. It cannot just add a field: that inner operation has
-    its own errors, and ends by waking the runs that wait for a limit."""
+    An *envelope* is a change whose last two arguments are the `method` and the `arguments` of
+    another one. It applies that as an operation of its own, and then does the part of the present
+    operation for its one option. It cannot just add a field: the inner operation has its own
+    errors, and ends by waking the runs that wait for a limit. Old logs depend on both."""
 
     __slots__ = ()
+
+    # -- starts and messages --------------------------------------------------------------------
 
     @since(Feature.JOURNALS_2)
     @change(
@@ -178,7 +178,7 @@ class OldForms(
         key, id_or_method, *_ = arguments
         if method in _MESSAGES:
             self._link_message(context, Parent._make(parent), key, id_or_method, number)
-        elif number:
+        elif number:  # else the run existed already, and keeps its parent
             self._link(context, Parent._make(parent), (key, id_or_method))
         return number
 
@@ -204,6 +204,31 @@ class OldForms(
         if self._runs.last_number != latest_run:
             self._give_attributes(context, (key, id), GivenAttributes._make(given))
         return number
+
+    @since(Feature.RUN_VALUES)
+    @change(
+        key=TEXT,
+        id=TEXT,
+        digest=TEXT,
+        reference=PLAIN,
+        method=_WITH_VALUE_OR_START,
+        arguments=TUPLE,
+    )
+    def keep_value(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        digest: str,
+        reference: Any,
+        method: str,
+        arguments: Fields,
+    ) -> Any:
+        """The present `keep_value`, which also serves as the envelope for the `large_value` of a
+        start."""
+        return super().keep_value(context, key, id, digest, reference, method, arguments)
+
+    # -- commits and claims ---------------------------------------------------------------------
 
     @change(
         host=TEXT,
@@ -239,7 +264,7 @@ class OldForms(
     def commit_with_items(
         self, context: Context, commit: Fields, items: list[Fields], runs: list[Fields]
     ) -> Fields:
-        """`commit_turns` without permits. `commit` has the arguments of that method."""
+        """`commit_turns` without permits. Its first argument has those of the change `commit`."""
         self.changes["commit"].check(commit)
         return self._old_commit(context, commit, items=items, runs=runs)
 
@@ -272,7 +297,7 @@ class OldForms(
     def _old_commit(self, context: Context, commit: Fields, **fields: list[Any]) -> Fields:
         host, slots, *outcomes = commit
         fields.update(zip(_OUTCOMES, outcomes, strict=True))
-        if not _PLAIN_SLOTS.fits(slots):
+        if not _PLAIN_SLOTS.fits(slots):  # so they are `_CheckedSlotCommit`s
             fields["reads"] = _reads_in(slots)
             slots = [(slot, epoch, number) for slot, epoch, number, _ in slots]
         return self.commit_turns(context, host, slots, **fields)
@@ -285,7 +310,7 @@ class OldForms(
     @since(Feature.REPEATED_MESSAGES)
     @change(host=TEXT, slots=list_of(SLOT))
     def claim_with_crashes(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
-        """`claim_slots` without fields."""
+        """`claim_slots` without `keep_ms`."""
         return self.claim_slots(context, host, slots)
 
     @since(Feature.RETENTION)
@@ -295,6 +320,8 @@ class OldForms(
     ) -> list[Fields]:
         """`claim_slots` with `keep_ms`."""
         return self.claim_slots(context, host, slots, keep_ms=keep_ms)
+
+    # -- retries and deletions ------------------------------------------------------------------
 
     @since(Feature.JOURNALS_2)
     @change(key=TEXT, id=TEXT, options=BYTES)
@@ -338,8 +365,20 @@ class OldForms(
         """`delete_run` as a handler's message."""
         self.delete_run(context, key, id, is_committed=True)
 
+    @since(Feature.DEPENDENT_RUNS)
+    @change(key=TEXT, id=TEXT, stage=TUPLE, method=_OF_LISTED_RUN, arguments=TUPLE)
+    def change_listed(
+        self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
+    ) -> list[Any] | str:
+        """The present `change_listed`, which may also enclose an old form of a retry."""
+        return super().change_listed(context, key, id, stage, method, arguments)
+
+    def _obstacle_to(self, run: RunRecord, method: str, arguments: Fields) -> str:
+        present = "actors.retry_run" if method in _OLD_RETRIES else method
+        return super()._obstacle_to(run, present, arguments)
+
     @since(Feature.RUN_SEARCH)
-    @change(key=TEXT, id=TEXT, stage=TUPLE, method=OF_LISTED_RUN, arguments=TUPLE)
+    @change(key=TEXT, id=TEXT, stage=TUPLE, method=_OF_LISTED_RUN, arguments=TUPLE)
     def if_unchanged(
         self, context: Context, key: str, id: str, stage: Fields, method: str, arguments: Fields
     ) -> list[Any]:
@@ -348,6 +387,8 @@ class OldForms(
         if isinstance(result, str):
             raise WrongRunState(f"the run {id!r} was left as it is: {OBSTACLES[result]}")
         return result
+
+    # -- limits and reads -----------------------------------------------------------------------
 
     @since(Feature.LIMITS)
     @change(max_runs=maybe(NATURAL), limits=NARROW_LIMITS, is_declared=FLAG)
@@ -394,7 +435,7 @@ class OldForms(
         return super()._fetch_other(request, left)
 
 
-OLD_FORMS_WITHOUT_HOSTS: Final = (
+OLD_FORMS_WHILE_HELD: Final = (
     *("start_child", "for_parent", "in_parents_place", "with_attributes", "retry_run_with"),
     *("retry_for", "retry_if_failed", "delete_for", "delete_if_ended", "if_unchanged"),
     "set_limits",
@@ -410,31 +451,45 @@ _Call = tuple[str, Fields]
 
 def for_level(operation: Operation, level: int) -> Operation:
     """An operation of any object, in the form for an island of this feature level, or of a higher
-    one. A field that no old form has is left as it is, so such an island refuses it."""
+    one. A change with a field that no old form has is left as it is, so that such an island refuses
+    it instead of ignoring the field."""
     if level >= Feature.NAMED_FIELDS:
         return operation
-    group, method, arguments = without_key(operation)
+    name, method, arguments = without_key(operation)
+    translated = name, *_call_for((method, arguments), level)
+    _, outer_method, outer_arguments = operation
+    if outer_method == KEYED and method != KEYED:
+        key, ttl_ms, digest, *_ = outer_arguments
+        return with_key(translated, key, ttl_ms, digest)
+    return translated
+
+
+def _call_for(call: _Call, level: int) -> _Call:
+    method, arguments = call
     if method == "actors.change_listed":
-        *guard, method, arguments = arguments
-        _, method, arguments = for_level((group, method, arguments), level)
-        name = "actors.change_listed" if level >= Feature.DEPENDENT_RUNS else "actors.if_unchanged"
-        return group, name, (*guard, method, arguments)
+        return _to_old_listed(arguments, level)
     translate = _TRANSLATIONS.get(method)
     if translate is None:
-        return operation
+        return call
     positional, fields = split_fields(arguments)
-    if not fields.keys() <= (translate.__kwdefaults__ or {}).keys():
-        return operation
-    if "messages" in fields:
+    fields_with_old_forms = translate.__kwdefaults__ or {}
+    if not fields.keys() <= fields_with_old_forms.keys():
+        return call
+    if "messages" in fields:  # of a commit: the store applies each as an operation of its own
         fields = {**fields, "messages": [_sent_for(row, level) for row in fields["messages"]]}
-    method, arguments = translate((method, positional), **fields)
-    if operation[1] == KEYED:
-        key, ttl_ms, digest, *_ = operation[2]
-        return with_key((group, method, arguments), key, ttl_ms, digest)
-    return group, method, arguments
+    return translate((method, positional), **fields)
+
+
+def _to_old_listed(arguments: Fields, level: int) -> _Call:
+    """Below `Feature.DEPENDENT_RUNS` there are no obstacles, so `if_unchanged` does the same. If
+    the island has that level by the time it gets the change, it reports an obstacle as an error."""
+    *guard, method, enclosed = arguments
+    name = "actors.change_listed" if level >= Feature.DEPENDENT_RUNS else "actors.if_unchanged"
+    return name, (*guard, *_call_for((method, enclosed), level))
 
 
 def _sent_for(row: Fields, level: int) -> Fields:
+    """A plain `SentRow` whose message is in the form for this level."""
     sent = SentRow._make(row)
     _, method, arguments = for_level(sent.operation, level)
     return tuple(sent._replace(method=method, arguments=arguments))
@@ -449,21 +504,22 @@ def _to_old_start(
     attributes: Fields | None = None,
     large_value: tuple[str, Any] | None = None,
 ) -> _Call:
+    """Each envelope may enclose only those before it, so their order is fixed."""
     _, arguments = call
     run = arguments[:2]
     if holder:
         call = "actors.start_child", (*arguments, holder)
     if parent is not None:
-        call = IN_PARENTS_PLACE if in_parents_place else FOR_PARENT, (parent, *call)
+        call = _IN_PARENTS_PLACE if in_parents_place else _FOR_PARENT, (parent, *call)
     if attributes is not None:
-        call = WITH_ATTRIBUTES, (attributes, *run, *call)
+        call = _WITH_ATTRIBUTES, (attributes, *run, *call)
     if large_value is not None:
         call = "actors.keep_value", (*run, *large_value, *call)
     return call
 
 
 def _to_old_message(call: _Call, *, parent: Fields | None = None) -> _Call:
-    return call if parent is None else (FOR_PARENT, (parent, *call))
+    return call if parent is None else (_FOR_PARENT, (parent, *call))
 
 
 def _to_old_commit(

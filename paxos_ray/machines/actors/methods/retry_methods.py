@@ -30,8 +30,7 @@ from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.values.argument_kinds import BYTES, FLAG, TEXT, TUPLE, ArgumentKind, maybe
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_RETRIES: Final = "actors.retry_run", "actors.retry_run_with", "actors.retry_for"
-_CHANGES: Final = *_RETRIES, "actors.delete_run", "actors.notify_run", "actors.cancel_tree"
+_CHANGES: Final = "actors.retry_run", "actors.delete_run", "actors.notify_run", "actors.cancel_tree"
 OF_LISTED_RUN: Final = ArgumentKind(
     "a cancellation, a retry or a deletion", lambda value: value in _CHANGES
 )
@@ -215,7 +214,7 @@ class RetryMethods(StoreBase):
         return [tuple(RunDependencies() if run is None else describe(run)) for run in found]
 
     def _obstacle_to(self, run: RunRecord, method: str, arguments: Fields) -> str:
-        if method in _RETRIES:
+        if method == "actors.retry_run":
             return self.dependencies.retry_obstacle(run)
         if method == "actors.delete_run":
             return self.dependencies.deletion_obstacle(run)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod
+from paxos_ray.machines.classes.results import value_of
+from paxos_ray.machines.errors import InvalidArguments, IslandHeld, UnknownMethod, UnknownObject
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.standard.method_spec import change, fields_since
@@ -42,6 +43,26 @@ def test_below_their_level_fields_get_the_errors_of_earlier_releases(log):
         group.change("start_run", *START, {"holder": "h"})
     with pytest.raises(UnknownMethod):
         group.change("commit_turns", group.host, [])
+
+
+@pytest.mark.parametrize("method", ["commit_turns", "claim_slots"])
+@pytest.mark.parametrize(("name", "refusal"), [("jobs", IslandHeld), ("missing", UnknownObject)])
+def test_a_held_or_missing_group_does_not_know_a_change_below_its_level(log, method, name, refusal):
+    """A citizen of an earlier release has no such method, and all must give the same reply."""
+    group = Group(Shop(log), "jobs", Feature.NAMED_FIELDS - 1)
+    log.replica.hold()
+    change = name, f"actors.{method}", ("host", [])
+    with pytest.raises(UnknownMethod):
+        value_of(*group.shop.send(change))
+    group.raise_level(Feature.NAMED_FIELDS)
+    with pytest.raises(refusal):
+        value_of(*group.shop.send(change))
+
+
+def test_a_missing_group_gives_the_released_error_for_a_released_change_below_its_level(log):
+    group = Group(Shop(log), "jobs", Feature.DEPENDENT_RUNS - 1)
+    with pytest.raises(UnknownObject):
+        value_of(*group.shop.send(("missing", "actors.give_up_children", ("sa", "id"))))
 
 
 def test_a_later_field_is_unknown_below_its_own_level():
