@@ -27,8 +27,8 @@ class LogOperation:
 
     `sequence` is the operation's number in the session of its entry. `value` is its result;
     None if it failed with `error`, in which case it has changed nothing. Named arguments, which
-    only objects of users' classes take, come last, as a dict. Arguments that cannot be unpickled
-    here remain bytes.
+    only objects of users' classes and groups of durable actors take, come last, as a dict.
+    Arguments that cannot be unpickled here remain bytes.
     """
 
     sequence: int
