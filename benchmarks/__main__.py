@@ -333,6 +333,31 @@ def short_runs(
 
 
 @app.command()
+def side_by_side(
+    json: Json = None,
+    parts: str = "step,queued,waiting,states,join",
+    versions: str = "0.13.0",
+    trials: int = 3,
+    runs: int = 100_000,
+    gb: float = 0.6,
+) -> None:
+    """Single figures of other benchmarks, with earlier releases and with this checkout in turn.
+
+    `step` is a step under a limit, and `queued` the next of many `--runs`, as in `limits`.
+    `waiting` is the pause after a host's death beside as many, as in `workflows`. `states` is the
+    rate of large states, as in `actors`. `join` is a citizen's peak memory with `--gb` of state, as
+    in `disk`. It uses the disk of the working directory, and needs a clone with its history."""
+    from benchmarks.side_by_side.compare import measure
+    from benchmarks.side_by_side.parts import PARTS, Options
+
+    if unknown := sorted(set(parts.split(",")) - set(PARTS)):
+        raise typer.BadParameter(f"there is no part {unknown[0]!r}, only {', '.join(PARTS)}")
+    console = Console(file=sys.stdout)
+    options = Options(trials, runs, round(gb * 1e9))
+    _finish(measure(console, parts.split(","), versions.split(","), options), console, json)
+
+
+@app.command()
 def reads(json: Json = None, trials: int = 3) -> None:
     """The rate of reads for each consistency, with 1, 3 and 5 citizens."""
     from benchmarks.reads import measure

@@ -48,7 +48,7 @@ def measure_bytes(report: Report, trials: int) -> None:
     changes = _change_and_plain_ms(trials)
     report.figures["actors.large_change_over_plain"] = [ms / plain for ms, plain in changes]
     report.details["actors.large_change_ms"] = [ms for ms, _ in changes]
-    fills = [(_disk_mb_per_s(), _fill_mb_per_s()) for _ in range(trials)]
+    fills = [(disk_mb_per_s(), fill_mb_per_s()) for _ in range(trials)]
     report.figures["actors.fill_over_disk"] = [CITIZENS * fill / disk for disk, fill in fills]
     report.details["actors.fill_mb_per_s"] = [fill for _, fill in fills]
     report.details["actors.disk_mb_per_s"] = [disk for disk, _ in fills]
@@ -72,7 +72,7 @@ def _change_and_plain_ms(trials: int) -> list[tuple[float, float]]:
         island.shutdown()
 
 
-def _fill_mb_per_s() -> float:
+def fill_mb_per_s() -> float:
     """The rate at which a new stored island takes states that one caller sends."""
     items = [os.urandom(STATE_BYTES)]
     with TemporaryDirectory(dir=".") as directory:
@@ -92,7 +92,7 @@ def _fill_mb_per_s() -> float:
             island.shutdown()
 
 
-def _disk_mb_per_s() -> float:
+def disk_mb_per_s() -> float:
     """The rate of appending as many bytes as all citizens store to a file, with an `fsync` after
     each MB, which is about the size of a commit."""
     piece, pieces = os.urandom(1_000_000), CITIZENS * _FILL_MB

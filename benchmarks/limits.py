@@ -25,6 +25,7 @@ from paxos_ray import Limit, step
 AT_ONCE, PER_MINUTE, STEP_S = 20, 3_000, 0.1
 RUNS, CHAIN, FEW, SAMPLES = 200, 300, 100, 50
 KILL_INTERVAL_S = 8.0
+LIMITS = {"once": Limit(at_once=AT_ONCE), "both": Limit(at_once=AT_ONCE, per_minute=PER_MINUTE)}
 
 _keys = count()
 
@@ -62,17 +63,13 @@ def measure(console: Console, trials: int, queued: int) -> Report:
     with TemporaryDirectory(dir=".", ignore_cleanup_errors=True) as name, local_ray():
         folder = Path(name).resolve()
         island = paxos_ray.launch("limits", CITIZENS, storage=folder / "island", progress=False)
-        limits = {
-            "once": Limit(at_once=AT_ONCE),
-            "both": Limit(at_once=AT_ONCE, per_minute=PER_MINUTE),
-        }
-        jobs = island.actors("jobs", Job, limits=limits)
+        jobs = island.actors("jobs", Job, limits=LIMITS)
         with report.part(console, "a limit with room"):
-            limited = {"step": partial(_step_ms, jobs, "both")}
+            limited = {"step": partial(step_ms, jobs, "both")}
             compare(
                 report,
                 min(trials, 5),
-                partial(_step_ms, jobs, None),
+                partial(step_ms, jobs, None),
                 "over_free",
                 limited,
                 "limits",
@@ -88,7 +85,8 @@ def measure(console: Console, trials: int, queued: int) -> Report:
     return report
 
 
-def _step_ms(jobs: Any, limit: str | None) -> float:
+def step_ms(jobs: Any, limit: str | None) -> float:
+    """The time of an empty step under this limit."""
     began = time.perf_counter()
     jobs[next(_keys)].chain(CHAIN, limit, int)
     return 1e3 * (time.perf_counter() - began) / CHAIN
@@ -137,18 +135,22 @@ def _under_kills(report: Report, jobs: Any, trace: Path) -> None:
     report.details["limits.kills"] = len(killed)
 
 
-def _queued(report: Report, trials: int, island: paxos_ray.Island, many: int) -> None:
-    jobs = island.actors("queued", Job, max_runs=1)
+class QueuedRuns:
+    """A group in which one run waits for a signal, and all others are queued behind it."""
 
-    def add(runs: int) -> None:
-        for response in [jobs[next(_keys)].wait.send.remote() for _ in range(runs)]:
+    def __init__(self, island: paxos_ray.Island) -> None:
+        self.jobs = island.actors("queued", Job, max_runs=1)
+
+    def add(self, runs: int) -> None:
+        """Start this many runs."""
+        for response in [self.jobs[next(_keys)].wait.send.remote() for _ in range(runs)]:
             response.result()
-        while jobs.status().waiting:
+        while self.jobs.status().waiting:
             time.sleep(0.2)
 
-    def run_ms() -> float:
+    def next_run_ms(self) -> float:
         """From the signal that ends one run until the next has begun, and waits."""
-        times_s = []
+        jobs, times_s = self.jobs, []
         for _ in range(SAMPLES):
             (run,) = jobs.runs("waiting")
             began = time.perf_counter()
@@ -156,15 +158,19 @@ def _queued(report: Report, trials: int, island: paxos_ray.Island, many: int) ->
             while [each.id for each in jobs.runs("waiting")] in ([], [run.id]):
                 pass
             times_s.append(time.perf_counter() - began)
-        add(SAMPLES)
+        self.add(SAMPLES)
         return 1e3 * median(times_s)
 
-    without_ms = median(failover_ms(jobs) for _ in range(trials))
-    add(FEW + SAMPLES // 2)
-    few_ms = median(run_ms() for _ in range(trials))
-    add(many - FEW)
-    report.figures["limits.run_many_over_few"] = [run_ms() / few_ms for _ in range(trials)]
+
+def _queued(report: Report, trials: int, island: paxos_ray.Island, many: int) -> None:
+    queue = QueuedRuns(island)
+    without_ms = median(failover_ms(queue.jobs) for _ in range(trials))
+    queue.add(FEW + SAMPLES // 2)
+    few_ms = median(queue.next_run_ms() for _ in range(trials))
+    queue.add(many - FEW)
+    ratios = [queue.next_run_ms() / few_ms for _ in range(trials)]
+    report.figures["limits.run_many_over_few"] = ratios
     report.details["limits.run.baseline"] = few_ms
-    ratios = [failover_ms(jobs) / without_ms for _ in range(trials)]
+    ratios = [failover_ms(queue.jobs) / without_ms for _ in range(trials)]
     report.figures["limits.failover_over_none"] = ratios
     report.details["limits.failover.baseline"] = without_ms

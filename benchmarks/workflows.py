@@ -202,22 +202,24 @@ def _resume(report: Report, trials: int, jobs: Any) -> None:
     report.figures["workflows.resume_s"] = times_s
 
 
-def _waiting(report: Report, trials: int, island: paxos_ray.Island, waiting: int) -> None:
-    def start(jobs: Any, state: str, runs: int, send: Callable[[Any], Any]) -> None:
-        for response in [send(jobs[next(_keys)]) for _ in range(runs)]:
-            response.result()
-        while (status := jobs.status()).waiting or status.runs.get(state, 0) < runs:
-            time.sleep(0.2)
+def start_runs(jobs: Any, state: str, runs: int, send: Callable[[Any], Any]) -> None:
+    """Call `send` with this many new actors, and wait until as many runs have this state."""
+    for response in [send(jobs[next(_keys)]) for _ in range(runs)]:
+        response.result()
+    while (status := jobs.status()).waiting or status.runs.get(state, 0) < runs:
+        time.sleep(0.2)
 
+
+def _waiting(report: Report, trials: int, island: paxos_ray.Island, waiting: int) -> None:
     alone = island.actors("alone", Job, hosts=1)
-    start(alone, "running", AWAITING, lambda job: job.chain.send.remote(0, True))
+    start_runs(alone, "running", AWAITING, lambda job: job.chain.send.remote(0, True))
     while sum(host.steps for host in alone.activity().values()) < AWAITING:
         time.sleep(0.2)
     report.figures["workflows.awaiting_threads"] = alone[0].increment(0)
     island.retire("alone")
     jobs = island.actors("waiting", Job)
     without_ms = median(failover_ms(jobs) for _ in range(trials))
-    start(jobs, "waiting", waiting, lambda job: job.wait.send.remote())
+    start_runs(jobs, "waiting", waiting, lambda job: job.wait.send.remote())
     report.figures["workflows.waiting_threads"] = jobs[0].increment(0)
     ratios = [failover_ms(jobs) / without_ms for _ in range(trials)]
     report.figures["workflows.waiting_failover_over_none"] = ratios

@@ -3,7 +3,8 @@
 A million real runs take an hour on two cores. A copy is sent as the commit with which a host would
 end it, so only the citizens work, and they store what they would store for a real one.
 
-This also runs with release 0.13, which has no typed calls of the store.
+This also runs with release 0.13, which has no typed calls of the store. So a commit has the form of
+that release.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ from typing import Any
 
 import paxos_ray
 from benchmarks.disk.workload import LIMIT_S, new_keys
-from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor, Owner
 from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key, slot_of
 from paxos_ray.machines.actors.schema.rows import SlotCommit, StateRow, plain
@@ -78,10 +78,9 @@ class RunCopier:
             ended._replace(slot=slot_of(key), key=key, id=self._new_id(), entries=self._journal())
             for key in keys
         ]
-        rows = [each.plain() for each in runs]
-        operation = change_of(
-            "accounts", Store.commit_turns, host, plain(slots), states=plain(states), runs=rows
-        )
+        commit: tuple[Any, ...] = host, plain(slots), plain(states), [], [], [], [], [], []
+        arguments: tuple[Any, ...] = commit, [], [each.plain() for each in runs]
+        operation = "accounts", "actors.commit_with_items", arguments
         accepted, *_ = self._client.write(operation).result(LIMIT_S)
         self._commits.update((slot, epochs[slot]) for slot in accepted)
         return sum(slot_of(key) in accepted for key in keys)

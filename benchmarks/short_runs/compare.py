@@ -82,10 +82,10 @@ def _add_rates(
     rates = defaultdict(list)
     for _ in range(rounds):
         for name, process in callers.items():
-            _wait_until_idle()
+            wait_until_idle()
             rates[name].append(_ask({name: process}, kind, count)[name])
         if hasattr(dbos, kind):
-            _wait_until_idle()
+            wait_until_idle()
             rates["dbos"].append(getattr(dbos, kind)(min(count, _MAX_DBOS_RUNS)))
     per_s = {name: harmonic_mean(each) for name, each in rates.items()}
     report.details[f"short.{kind}_per_s"] = per_s
@@ -93,7 +93,7 @@ def _add_rates(
         report.figures[key] = per_s[CHECKOUT] / per_s[BASELINE]
 
 
-def _wait_until_idle() -> None:
+def wait_until_idle() -> None:
     """Keep the last checkpoint of one system out of the turn of the next."""
     for _ in range(_MAX_WAIT_S):
         before_s = _idle_s()

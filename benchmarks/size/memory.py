@@ -77,6 +77,11 @@ def of_family_mib(pid: int) -> float:
     return total
 
 
+def shared_mib(pid: int) -> float:
+    """The shared memory that a process has touched, such as Ray's object store, in MiB."""
+    return _status_mib(pid, "RssShmem")
+
+
 def _status_mib(pid: int, name: str) -> float:
     try:
         return _field_mib(f"/proc/{pid}/status", name)
