@@ -40,7 +40,6 @@ def _take_turns(part: str, folders: dict[str, Path], options: parts.Options) -> 
             arguments = part, str(directory), *map(str, options)
             process = start_caller(folder, *arguments, module=parts.__name__)
             callers[name] = stack.enter_context(process)
-        for process in callers.values():
             answer_of(process)  # its Ray has started
         while callers:
             for name, process in list(callers.items()):
