@@ -358,6 +358,17 @@ def side_by_side(
 
 
 @app.command()
+def launch(json: Json = None, rounds: int = 3, stored: bool = False) -> None:
+    """A new program's `launch`, its first result and an empty detached step, beside release 0.14.0.
+
+    Needs a clone with its history. A `--stored` island uses the disk of the working directory."""
+    from benchmarks.launch.compare import measure
+
+    console = Console(file=sys.stdout)
+    _finish(measure(console, rounds, stored), console, json)
+
+
+@app.command()
 def reads(json: Json = None, trials: int = 3) -> None:
     """The rate of reads for each consistency, with 1, 3 and 5 citizens."""
     from benchmarks.reads import measure

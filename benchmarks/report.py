@@ -187,6 +187,9 @@ TARGETS = {
             for where, bound in (("stored", 0.95), ("memory", 1))
             for kind in ("steps", "runs", "calls")
         ),
+        Target("launch.launch_over_0.14.0", "launch ÷ 0.14.0", "×", 0.7, True),
+        Target("launch.first_result_over_0.14.0", "start → first result, the same", "×", 1, True),
+        Target("launch.detached_step_over_0.14.0", "empty detached step, the same", "×", 0.7, True),
         Target("short.rows", "an ended run of one step, with its actor", "rows", 6, True),
         Target("short.bytes", "the same in the file", "bytes", 1_700, True),
         Target("short.processor", "a citizen's processor time ÷ 0.13.0", "×", 0.5, True),
