@@ -7,15 +7,18 @@ from collections.abc import Iterable, Iterator
 from math import inf
 from pathlib import PurePath
 from types import FrameType
+from typing import TYPE_CHECKING
 
 from paxos_ray.durable import activity
 from paxos_ray.durable.activity import LISTED_TURNS, HostActivity, MethodStats, RunningTurn
-from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.system import frames_of
+
+if TYPE_CHECKING:  # the process of a detached step imports this module, and needs no host
+    from paxos_ray.durable.host.host import Host
 
 
 def activity_of(host: Host, package: str, key: str | None, stall: str = "") -> HostActivity:
