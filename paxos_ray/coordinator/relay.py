@@ -10,6 +10,7 @@ from typing import Any
 
 from ray.exceptions import RayError
 
+from paxos_ray.coordinator.membership.early_citizens import early_among
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.nodes import relay_options
 from paxos_ray.coordinator.relaying.failure_detector import error_of
@@ -117,7 +118,9 @@ class Relay:
         router = self.router
         await self._find_leader([Member(id, handle, router.credentials) for id, handle in known])
         if router.leader is None:
-            await self._find_leader(await self._list_citizens())
+            listed = await self._list_citizens()
+            if not early_among(listed, self.membership.target.citizens):  # these wait for `found`
+                await self._find_leader(listed)
         if router.leader is not None:
             if router.leader in self._silent and router.leader.able:
                 # Ray cannot reach it, but may take long to find out whether it is dead.
@@ -128,6 +131,10 @@ class Relay:
         self.ready.set()
         for member in list(router.members.values()):
             router.schedule(member, 0.05, sooner=True)
+
+    async def early_citizens(self) -> list[Member]:
+        """The citizens that `launch` has started together with this process."""
+        return early_among(await self._list_citizens(), self.membership.target.citizens)
 
     async def _find_leader(self, members: list[Member]) -> None:
         """Add these citizens, and ask all that are known until one names the leader."""

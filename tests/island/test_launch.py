@@ -16,6 +16,7 @@ from paxos_ray import (
     Island,
     NameTaken,
     NotStored,
+    StorageError,
     TimedOut,
     WrongSecret,
     attach,
@@ -25,9 +26,10 @@ from paxos_ray import (
 )
 from paxos_ray.island import launcher, recovery
 from paxos_ray.island.control import Control
-from paxos_ray.wire.settings import COORDINATOR, namespace
+from paxos_ray.transport.ray_calls import actors_of, names
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, namespace
 from tests.island.majority_loss import await_lost, kill_but
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
@@ -61,6 +63,49 @@ def test_an_island_can_be_launched_after_a_failed_launch(name: str) -> None:
         launch(name, timeout_s=0.0, progress=False)
     assert name not in islands()
     assert get(name).counter("count").increment(1, timeout_s=SOON_S) == 1
+
+
+def test_the_citizens_start_before_the_coordinator_is_asked(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    early: list[str] = []
+    ask = Control.ask
+
+    def noting(self: Control, method: str, *arguments: Any, **options: Any) -> Any:
+        if method == "found":
+            early.extend(actors_of(name, CITIZEN))
+        return ask(self, method, *arguments, **options)
+
+    monkeypatch.setattr(Control, "ask", noting)
+    island = get(name)
+    assert len(early) == 3
+    assert sorted(island.government(SOON_S).citizens) == sorted(early)
+    assert "launched" in [event.kind for event in island.events()]
+
+
+def test_an_interrupted_launch_kills_its_citizens_even_without_a_coordinator(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupted(*_: Any) -> None:
+        ray.kill(ray.get_actor(COORDINATOR, namespace=namespace(name)))
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Control, "ask", interrupted)
+    monkeypatch.setattr(launcher, "kill_actors", lambda *_: None)  # as if no citizen answered
+    with pytest.raises(KeyboardInterrupt):
+        get(name)
+    until(lambda: not names(name))
+
+
+@pytest.mark.may_log("this citizen cannot start")
+def test_a_founder_that_cannot_make_its_file_fails_the_launch(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / name).touch()
+    monkeypatch.setattr(launcher, "await_files", lambda *_: None)  # as if the disk failed later
+    with pytest.raises(StorageError, match=name):
+        get(name, storage=tmp_path)
+    until(lambda: not names(name))
 
 
 def test_launch_waits_for_an_island_that_is_being_recovered(

@@ -39,7 +39,7 @@ log = logging.getLogger("paxos_ray")
 
 _CHECK_INTERVAL_S = 0.5
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
-_MAX_STARTING = MAX_REQUESTS  # launches at a time: Ray starts few at once, and each can expire
+MAX_STARTING = MAX_REQUESTS  # launches at a time: Ray starts few at once, and each can expire
 _MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, however large its files are
 _LARGE_FILE_BYTES = 1 << 30  # from this size on, a dead voter's file is worth a search
 _LAUNCH_BURST = 4  # this many lost citizens are replaced at once
@@ -355,7 +355,7 @@ class Membership:
         if not self.nodes.eligible:  # this process has just started
             await self.nodes.refresh()
         seats = self._router.settings.seats(self.target.citizens)
-        for launched in range(self._granted(min(missing, _MAX_STARTING - joining.starting))):
+        for launched in range(self._granted(min(missing, MAX_STARTING - joining.starting))):
             leaving = {*self._leaving, self._moving}
             staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
             place = missing - launched - 1

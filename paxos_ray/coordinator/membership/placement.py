@@ -197,11 +197,13 @@ def survives_node_loss(voters: Collection[str]) -> bool:
     return 2 * max(Counter(voters).values()) < len(voters)
 
 
-def at_launch(nodes: Sequence[Node], seats: int) -> list[str]:
-    """The nodes of the voters of a new island."""
+def at_launch(nodes: Sequence[Node], seats: int, citizens: int | None = None) -> list[str]:
+    """The nodes of the `citizens` of a new island, by default of as many as it has `seats`. The
+    first of these nodes also gets the coordinator."""
     occupied: list[str] = []
-    for _ in range(seats):
-        node = choose(nodes, occupied, among=for_new_citizen(nodes, occupied, seats))
+    for _ in range(citizens or seats):
+        coordinator = occupied[0] if occupied else None
+        node = choose(nodes, occupied, coordinator, among=for_new_citizen(nodes, occupied, seats))
         occupied.append(node or "")
     return occupied
 

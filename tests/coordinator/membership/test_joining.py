@@ -82,6 +82,30 @@ def test_founding_an_island_twice_launches_one_founder(monkeypatch: pytest.Monke
     asyncio.run(run())
 
 
+def test_early_citizens_are_taken_over_instead_of_launched(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        router = Router("island", Settings())
+        joining = joining_of(router)
+        asked: list[str] = []
+
+        def starting(id: str) -> Member:
+            async def introduce(*_: object) -> None:
+                asked.append(id)
+                await asyncio.Event().wait()
+
+            handle = Silent()
+            handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
+            return Member(id, handle)
+
+        monkeypatch.delattr(joining_module, "launch")
+        joining.found([starting("b"), starting("founder")])
+        assert (joining.founding, joining.starting) == (True, 2)
+        await until_async(lambda: sorted(asked) == ["b", "founder"])
+        router.close()
+
+    asyncio.run(run())
+
+
 def test_a_citizen_that_cannot_be_started_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     ray = FakeKill(monkeypatch)
 

@@ -180,11 +180,11 @@ def test_only_a_few_citizens_are_launched_at_a_time(monkeypatch: pytest.MonkeyPa
         )
         for _ in range(3):
             await membership._reconcile()
-            assert len(membership.joining.pending) == membership_module._MAX_STARTING
+            assert len(membership.joining.pending) == membership_module.MAX_STARTING
         first = next(iter(membership.joining.pending))
         membership.joining.pending[first] = "installs the state"
         await membership._reconcile()
-        assert len(membership.joining.pending) == membership_module._MAX_STARTING + 1
+        assert len(membership.joining.pending) == membership_module.MAX_STARTING + 1
         router.close()
 
     asyncio.run(run())
