@@ -22,6 +22,7 @@ from paxos_ray.client.interfaces import CallFailed, Link
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.ray_internals import function_runner
 from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded, older_citizens_error
 from paxos_ray.wire.reports import Introduction
 
@@ -64,15 +65,17 @@ def refuse_older_citizens(
 def is_older_relay(actor: Any, limit_s: float) -> bool:
     """Whether this coordinator or deputy is too old; False if it does not answer in time.
 
-    No answer of an old relay names its release. So the question is sent as a function, through the
-    method that Ray adds to every actor."""
+    No answer of an old relay names its release. So the question is sent as a function."""
 
     # An inner function is pickled with its code, so the relay need not have this module.
     def highest_level(_: object) -> int:
         return getattr(import_module("paxos_ray.machines"), "LEVEL", 0)  # 0.1 has no levels
 
     try:
-        call = call_ray(actor.__ray_call__.remote, highest_level)
+        run_in_relay = call_ray(function_runner, actor)
+        if run_in_relay is None:
+            return False
+        call = call_ray(run_in_relay, highest_level)
         level: Any = call_ray(ray.get, call, timeout=limit_s)
     except RayError:
         return False

@@ -155,6 +155,14 @@ def is_detached_actor(handle: Any) -> bool:
     return bool(record and record["IsDetached"])
 
 
+@uses_private_ray("recognise the coordinator of an old release", _skip)
+def function_runner(handle: Any) -> Callable[..., Any] | None:
+    """The `remote` of the method that Ray adds to every actor; None if it has none. That method
+    calls a function in the actor's process, whatever the actor's class is."""
+    remote: Callable[..., Any] = handle.__ray_call__.remote
+    return remote
+
+
 class _NoActor:
     _actor_id = b""
 

@@ -13,6 +13,7 @@ import ray
 import paxos_ray
 from paxos_ray import Island
 from paxos_ray.island.recovery import marker
+from paxos_ray.transport.ray_internals import function_runner
 
 LIMIT_S = 90.0
 
@@ -65,6 +66,12 @@ def deploy_from_source(island: Island, folder: Path) -> None:
     assert type(tills["a"].sell(timeout_s=LIMIT_S)) is till.Receipt
 
 
+def run_in_coordinator(island: Island) -> None:
+    """A renewal asks for the coordinator's release in this way."""
+    run = function_runner(island._client.coordinator.actor)
+    assert run is not None and ray.get(run(lambda _: "ran"), timeout=LIMIT_S) == "ran"
+
+
 def main(address: str, name: str, directory: str) -> None:
     storage, backup = Path(directory, "islands"), Path(directory, "backup")
     with ray.init(address, log_to_driver=False):
@@ -72,6 +79,7 @@ def main(address: str, name: str, directory: str) -> None:
             pass  # only one process at a time starts, restores or erases an island
         # Without lines, as for a client that cannot reach the nodes.
         island = paxos_ray.launch(f"{name}-a", 1, storage=storage, lines=False, session_ms=600_000)
+        run_in_coordinator(island)
         use_handles(island)
         deploy_from_source(island, Path(directory, "project"))
         island.scale(2)
@@ -84,6 +92,7 @@ def main(address: str, name: str, directory: str) -> None:
     with ray.init(address, log_to_driver=False):
         island = paxos_ray.attach(island.name)
         assert island.lock("till").holder() is None, "its session has ended with the connection"
+        run_in_coordinator(island)
         island.shutdown()
         assert paxos_ray.erase(island.name, storage).files
         restored = paxos_ray.restore(f"{name}-b", backup, 1)

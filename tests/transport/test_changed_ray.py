@@ -64,6 +64,7 @@ def call(function, arguments):
         ("actor_id", [SimpleNamespace(actor=Handle())], ID),
         ("is_known_actor", [Handle()], True),
         ("is_detached_actor", [Handle()], True),
+        ("function_runner", [Handle()], None),
         ("current_actor", [], None),
         ("is_ray_worker", [], False),
         ("process_title", [], ""),
