@@ -101,6 +101,10 @@ def test_it_is_refused_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) ->
         new.ask("check_albums(island)")
         until(lambda: new.ask(HAS_STATE_FILES))
         assert_replicas_agree(new)
+        # An old program asks for a backup in a way that only old citizens serve.
+        too_late = tmp_path / "too late"
+        assert_refused(old, f"{ATTACH}.backup({str(too_late)!r})", "install a newer package")
+        assert not too_late.exists()
         new.ask("str(island.shutdown())")
 
         new.ask(f"str(island := paxos_ray.restore('shop', {backup!r}, hold=True))")
