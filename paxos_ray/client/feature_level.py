@@ -71,9 +71,13 @@ def await_served(client: Client, deadline: Deadline) -> None:
     while True:
         try:
             return require(client, OLDEST_SERVED)
-        except TimedOut:
+        except TimedOut as error:
             if deadline.expired:
-                raise
+                raise TimedOut(
+                    f"island {client.island!r} did not become ready in time. If an old release has "
+                    "stored it, it must first raise its feature level, for which it needs all its "
+                    "citizens, and room on the disks of a majority"
+                ) from error
 
 
 async def _check_level(client: Client, level: int) -> None:

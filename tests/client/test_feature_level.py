@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.client import feature_level
+from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import IslandShutDown, TimedOut, UpgradeNeeded
 
 SOON_S = 30.0
@@ -84,3 +85,9 @@ def test_an_event_loop_is_blocked_only_for_a_moment(monkeypatch: pytest.MonkeyPa
         asyncio.run(ask(Client()))
     monkeypatch.setattr(feature_level, "MAX_LOOP_BLOCK_S", SOON_S)
     asyncio.run(ask(Client(2)))
+
+
+def test_a_level_that_does_not_rise_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(feature_level, "ANSWER_TIMEOUT_S", 0.05)
+    with pytest.raises(TimedOut, match=r"'rome' .* old release .* room on the disks"):
+        feature_level.await_served(Client(), Deadline(0.0))
