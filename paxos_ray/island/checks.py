@@ -37,6 +37,7 @@ from paxos_ray.wire.errors import (
     SharedNodes,
     StorageError,
     TimedOut,
+    UpgradeNeeded,
 )
 from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Node
@@ -68,11 +69,18 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
 
 def check_releases(client: Client, deadline: Deadline) -> None:
     """Raise `UpgradeNeeded` if a citizen is too old to run beside those that this release would
-    add. An island without a majority may leave that open, and passes."""
+    add, or if the client was closed for such a reason. An island without a majority may leave
+    that open, and passes."""
     if client.level >= OLDEST_SERVED:  # from that level on, the island has no such citizen
         return
     citizens = citizens_of(client.link)
     answers = refuse_older_citizens(client.island, citizens)
+    # Such a client still reaches the coordinator, so a renewal would fail only at the hosts.
+    if isinstance(client.closed_by, UpgradeNeeded):
+        raise UpgradeNeeded(
+            f"island {client.island!r} was too old when this program first used it, so nothing was "
+            "changed: attach to it again"
+        ) from client.closed_by
     if len(answers) < len(citizens) or not citizens:
         with suppress(TimedOut):  # the island's level speaks for those that are silent
             feature_level.require(client, OLDEST_SERVED, deadline.left_s())
