@@ -1,4 +1,4 @@
-"""Asks a donor for the parts of its state file, without letting them pile up in Ray's object store.
+"""Asks a donor for the parts of a large state, without letting them pile up in Ray's object store.
 
 Ray passes each large answer through that store. It deletes the objects that nobody needs only once
 a second, or when there are a hundred. So a quick copy keeps hundreds of MB there, although its
@@ -53,8 +53,8 @@ class PartCalls:
         self._asked_by_ray_at: float | None = None
 
     def request(self, request: Request[A]) -> Answer[A]:
-        """Send a request. Only those for parts go by the line. The first goes by Ray, since a donor
-        without a state file gets no other."""
+        """Send a request. Only those for parts go by the line. The first goes by Ray, since there
+        may be no other."""
         if type(request) not in PART_REQUESTS:
             return self._donor.request(request)
         if self._asked_by_ray_at is not None:

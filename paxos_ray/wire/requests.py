@@ -231,8 +231,9 @@ class ReadPages(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY):
     digests: tuple[bytes, ...]
 
 
-PART_REQUESTS: Final[tuple[type[Request[Any]], ...]] = (ReadRows, ReadPages)
-"""The requests that `READ_PART` takes. Their handlers then run in a thread for copies."""
+PART_REQUESTS: Final[tuple[type[Request[Any]], ...]] = (ReadRows, ReadPages, FetchStreamed)
+"""The requests that `READ_PART` takes. Their handlers then run in a thread for copies, and answer
+with pieces instead of references."""
 
 
 class WriteErasure(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY):

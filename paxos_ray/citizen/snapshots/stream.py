@@ -60,14 +60,14 @@ class PieceStream:
                 if not self._changed.wait(IDLE_TIMEOUT_S):
                     raise TimeoutError
 
-    def fetch(self, first: int) -> list[Any] | None:
+    def fetch(self, first: int, most: int = _PIECES_PER_FETCH) -> list[Any] | None:
         """The pieces from the number `first` on, as far as they are ready; None after the last one.
         Raises `LookupError` unless that is the next piece, as after a lost answer."""
         with self._changed:
             if first != self._fetched:
                 raise LookupError(f"the next piece of the snapshot is {self._fetched}, not {first}")
             was_complete = self.is_complete
-            pieces = self._pieces[first : first + _PIECES_PER_FETCH]
+            pieces = self._pieces[first : first + most]
             self._fetched, self._fetched_at = first + len(pieces), time.monotonic()
             self._pieces[first : self._fetched] = [None] * len(pieces)
             self._changed.notify()
@@ -77,9 +77,9 @@ class PieceStream:
 def read_stream(
     address: StreamAddress, credentials: Credentials, fetch: Fetch | None = None
 ) -> Iterator[Any]:
-    """The pieces of a stream, or references to them. By default they are fetched through Ray.
+    """The pieces of a stream, or references to them. By default they come from the Ray actor.
     Raises `TimedOut`, `CallFailed`."""
-    fetch = fetch or _fetch_through_ray(address, credentials)
+    fetch = fetch or _fetch_from_actor(address, credentials)
     count = 0
     while (pieces := fetch(address.key, count)) is not None:
         count += len(pieces)
@@ -88,12 +88,17 @@ def read_stream(
             time.sleep(_POLL_INTERVAL_S)
 
 
-def _fetch_through_ray(address: StreamAddress, credentials: Credentials) -> Fetch:
+def _fetch_from_actor(address: StreamAddress, credentials: Credentials) -> Fetch:
+    from paxos_ray.transport.part_calls import PartCalls
     from paxos_ray.transport.peer import Peer
     from paxos_ray.transport.ray_calls import find_named
 
     donor = find_named(CITIZEN + address.donor, address.island)
     if donor is None:
         raise TimedOut(f"{address.donor} has ended before it sent its state")
-    peer = Peer(donor, credentials)
-    return lambda key, first: peer.request(FetchStreamed(key=key, first=first)).get(IDLE_TIMEOUT_S)
+    calls = PartCalls(Peer(donor, credentials))
+
+    def fetch(key: int, first: int) -> list[Any] | None:
+        return calls.request(FetchStreamed(key=key, first=first)).get(IDLE_TIMEOUT_S)
+
+    return fetch
