@@ -321,7 +321,7 @@ def releases(
 def short_runs(
     json: Json = None, stored: int = 250_000, runs: int = 9_000, cache_bytes: int | None = None
 ) -> None:
-    """Runs of one step among `--stored` others, beside release 0.13.0 and DBOS on PostgreSQL.
+    """Runs of one step among `--stored` others, beside release 0.14.0 and DBOS on PostgreSQL.
 
     It uses the disk of the working directory, and needs a clone with its history. `--runs` are
     measured in batches, and fewer in other ways. `--cache-bytes` is that of `Limits`."""

@@ -6,12 +6,14 @@ import json
 import os
 from collections import defaultdict
 from contextlib import ExitStack
+from io import BytesIO
 from pathlib import Path
 from statistics import harmonic_mean
-from subprocess import Popen
+from subprocess import Popen, check_output
 from tempfile import TemporaryDirectory
 from time import sleep
 from typing import Any
+from zipfile import ZipFile
 
 from rich.console import Console
 
@@ -19,9 +21,9 @@ from benchmarks.releases.compare import ROOT, answer_of, start_caller
 from benchmarks.report import TARGETS, Report
 from benchmarks.short_runs import caller
 from benchmarks.short_runs.dbos import INSTALL, DbosOnPostgres, postgres_programs
-from tests.released.installed import unpacked
+from tests.released.installed import COMMITS
 
-BASELINE = "0.13.0"
+BASELINE = "0.14.0"
 CHECKOUT = "checkout"
 
 _KINDS = {
@@ -49,7 +51,7 @@ def measure(console: Console, stored: int, runs: int, cache_bytes: int) -> Repor
         callers = {}
         dbos = None
         with report.part(console, f"short runs: filling with {stored:,}"):
-            for name, folder in {BASELINE: unpacked(BASELINE), CHECKOUT: ROOT}.items():
+            for name, folder in {BASELINE: _baseline_in(directory), CHECKOUT: ROOT}.items():
                 arguments = str(directory / name), str(cache_bytes)
                 process = start_caller(folder, *arguments, module=caller.__name__)
                 callers[name] = stack.enter_context(process)
@@ -67,6 +69,16 @@ def measure(console: Console, stored: int, runs: int, cache_bytes: int) -> Repor
         with report.part(console, "short runs: one citizen's work"):
             _add_costs(report, _ask(callers, "replayed", runs))
     return report
+
+
+def _baseline_in(directory: Path) -> Path:
+    """Unpack the earlier release with its own benchmarks: they fill an island by operations of its
+    store, which have other names now."""
+    folder = directory / "baseline"
+    command = ["git", "archive", "--format=zip", COMMITS[BASELINE], "paxos_ray", "benchmarks"]
+    with ZipFile(BytesIO(check_output(command, cwd=ROOT))) as archive:
+        archive.extractall(folder)
+    return folder
 
 
 def _add_rates(

@@ -57,8 +57,6 @@ class _CountingFile(SqliteStateFile):
 
     def get(self, keys: Sequence[bytes], limit_bytes: int = maxsize) -> dict[bytes, bytes]:
         self.look_ups += len(keys)
-        if limit_bytes == maxsize:  # release 0.13.0 lacks that argument
-            return super().get(keys)
         return super().get(keys, limit_bytes)
 
 

@@ -280,6 +280,9 @@ class Feature:
     NAMED_FIELDS: Final = 19
     """The store has one operation each to start, commit, claim, retry and delete, whose optional
     fields have names."""
+    EARLY_ACTIVATIONS: Final = 19
+    """The start of a run and its first activation can share a commit, and the host need not
+    read an actor that the start creates."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

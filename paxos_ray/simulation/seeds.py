@@ -19,6 +19,7 @@ from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
 from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
+from paxos_ray.simulation.workloads.start_schedule import StartSchedule
 from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
 from paxos_ray.simulation.world.base import MakeLegislator
 from paxos_ray.simulation.world.random_world import RandomWorld
@@ -49,6 +50,7 @@ class Workload(StrEnum):
     WORKFLOWS = "workflows"  # as `ACTORS`, and start, signal, cancel and retry runs
     LIMITS = "limits"  # as `WORKFLOWS`, with more runs, which compete for limits
     ADMISSION = "admission"  # as `LIMITS`, with short runs that have tenants and priorities
+    STARTS = "starts"  # as `ADMISSION`, with limits that come and go, and hosts of two releases
     PINNED = "pinned"  # as `WORKFLOWS`, with many releases, and runs that keep their code
     RETENTION = "retention"  # as `WORKFLOWS`, while failed runs and idle actors expire
     STORED = "stored"  # as these, with a second replica on a state file, and some upgrades
@@ -81,6 +83,7 @@ _ON_ONE_LOG: dict[Workload, Callable[[int, Callable[[str], None] | None], ActorS
     Workload.WORKFLOWS: WorkflowSchedule,
     Workload.LIMITS: LimitSchedule,
     Workload.ADMISSION: AdmissionSchedule,
+    Workload.STARTS: StartSchedule,
     Workload.PINNED: PinnedSchedule,
     Workload.RETENTION: RetentionSchedule,
     Workload.STORED: _stored_schedule,

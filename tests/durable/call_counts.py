@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import faulthandler
+import itertools
 import json
 import sys
 from collections import Counter
@@ -58,6 +59,11 @@ def cases_on(island: Any) -> dict[str, Case]:
     tallies, jobs = island.actors("tallies", Tally, hosts=1), island.actors("jobs", Job, hosts=1)
     tally, job = tallies[0], jobs[0]
 
+    keys = itertools.count(10)
+
+    def new_job() -> Any:
+        return jobs[next(keys)]
+
     def pipeline(calls: int) -> None:
         for response in [tallies[n % PIPELINED_ACTORS].add.remote(1) for n in range(calls)]:
             response.result()
@@ -69,6 +75,7 @@ def cases_on(island: Any) -> dict[str, Case]:
         "message_between_actors": Case(lambda size: tally.hop.send(size), 4),
         "step": Case(lambda size: job.chain(1 + size), 4),
         "started_run": Case(lambda size: [job.chain.start(0).result() for _ in range(size)]),
+        "lone_run": Case(lambda size: [new_job().chain.start(1).result() for _ in range(size)]),
     }
 
 

@@ -17,6 +17,13 @@ def test_the_counts_are_within_their_budgets(counts: Counts) -> None:
         pytest.fail("\n\n".join([*found.values(), ADVICE]), pytrace=False)
 
 
+def test_a_lone_run_of_one_step_takes_three_commits_and_no_read_of_its_host(counts: Counts) -> None:
+    calls = {name.rpartition(":")[2]: count for name, count in counts["lone_run store"].items()}
+    assert calls["StartMethods.start_run"] == 1
+    assert calls["CommitMethods.commit_turns"] == 2
+    assert "FetchMethods.fetch" not in calls
+
+
 @pytest.mark.slow
 def test_one_more_call_in_each_turn_is_noticed(counts: Counts) -> None:
     found = violations(measure("--add-call"), totals(counts))

@@ -163,13 +163,13 @@ def query_before_earlier_commits(patch: pytest.MonkeyPatch) -> None:
     """Confirmed queries: a query is answered although the turns that it has seen are not
     committed."""
     rule = "actor.after_commits(partial(self._confirm, actor.slot, answer))"
-    plant(patch, Turns, "_end", rule, "self._confirm(actor.slot, answer)")
+    plant(patch, Turns, "end", rule, "self._confirm(actor.slot, answer)")
 
 
 @mutant(QUERIES, run=actors)
 def query_without_a_read(patch: pytest.MonkeyPatch) -> None:
     """Confirmed queries: a host answers a query without asking whether it still owns the slot."""
-    plant(patch, Turns, "_end", "partial(self._confirm, actor.slot, answer)", "answer")
+    plant(patch, Turns, "end", "partial(self._confirm, actor.slot, answer)", "answer")
 
 
 @mutant(TIMERS, run=actors)

@@ -13,7 +13,7 @@ from paxos_ray.simulation.world.random_world import RandomWorld
 from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.journal import Journal
 from tests.core.harness import plant
-from tests.mutants.mutant import FORK, PROGRESS, UNAPPLIED, mutant
+from tests.mutants.mutant import FORK, PROGRESS, UNAPPLIED, mutant, with_late_activations
 
 LOST = (*FORK, UNAPPLIED, PROGRESS, "minimum", "nothing twice", "one state", "no stale read")
 
@@ -80,7 +80,7 @@ def state_reported_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(WorldWithDisks, "_load", RandomWorld._load)
 
 
-@mutant(*LOST, run=checkpoints)
+@mutant(*LOST, run=with_late_activations(checkpoints))
 def checkpoint_drops_what_others_need(patch: pytest.MonkeyPatch) -> None:
     """A checkpoint drops entries from the disk that other citizens lack."""
     plant(patch, FileContents, "save", "min(reflected, minimum)", "reflected")

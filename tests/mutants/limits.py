@@ -20,7 +20,7 @@ from paxos_ray.simulation.workloads.admission_schedule import AdmissionSchedule
 from paxos_ray.simulation.workloads.limit_ledger import AT_ONCE, MAX_RUNS, RATE
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant, with_patient_callers
+from tests.mutants.mutant import PROGRESS, mutant, with_late_activations, with_patient_callers
 
 
 def limits(seed: int) -> str | None:
@@ -39,26 +39,26 @@ def refused_attempt_begins(patch: pytest.MonkeyPatch) -> None:
     plant(patch, StepQueue, "add", "attempt.refusal is not None", "False")
 
 
-@mutant(AT_ONCE, run=limits)
+@mutant(AT_ONCE, run=with_late_activations(limits))
 def stopped_attempt_gives_its_permit_back(patch: pytest.MonkeyPatch) -> None:
     """Permits outlast slots: an attempt that is cancelled, or has timed out, no longer counts."""
     plant(patch, StepQueue, "stop", "elif attempt.permit:", "if attempt.permit:")
 
 
-@mutant(AT_ONCE, run=limits)
+@mutant(AT_ONCE, run=with_late_activations(limits))
 def permits_freed_with_a_slot(patch: pytest.MonkeyPatch) -> None:
     """Permits outlast slots: those of a host are freed as soon as it is given up."""
     freed = "[self.free_permits(context, each) for each in self._departed_hosts()]"
     plant(patch, ActorStore, "apply", "return result", f"{freed}; return result")
 
 
-@mutant(PROGRESS, run=with_patient_callers(limits))
+@mutant(PROGRESS, run=with_late_activations(with_patient_callers(limits)))
 def lost_report_not_repeated(patch: pytest.MonkeyPatch) -> None:
     """No permit leaks: the end of an attempt is not reported again if its commit was lost."""
     plant(patch, StoreClient, "_on_permits", "self.permits.ended += ended", "pass")
 
 
-@mutant(PROGRESS, run=limits)
+@mutant(PROGRESS, run=with_late_activations(limits))
 def permit_of_a_stopped_attempt_leaks(patch: pytest.MonkeyPatch) -> None:
     """No permit leaks: an attempt that is stopped before its commit is answered keeps it."""
     plant(patch, Permits, "on_answer", "if attempt.is_over", "if False")
@@ -84,13 +84,13 @@ def start_counted_with_its_permit(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(RATE, run=limits)
+@mutant(RATE, run=with_late_activations(limits))
 def starts_of_a_dead_host_forgotten(patch: pytest.MonkeyPatch) -> None:
     """Starts counted late: those that a host has not reported before its death do not count."""
     plant(patch, ActorPermits, "free", "self.note_begun(host, name, context)", "pass")
 
 
-@mutant(PROGRESS, run=limits)
+@mutant(PROGRESS, run=with_late_activations(limits))
 def early_offer_lost(patch: pytest.MonkeyPatch) -> None:
     """Nobody starves: an offer that overtakes the refusal of its step is not made again."""
     plant(patch, StepRequests, "wait", "._replace(is_offered=False)", "")
@@ -114,13 +114,13 @@ def held_run_begins(patch: pytest.MonkeyPatch) -> None:
     plant(patch, JournalReads, "_on_journal", "page.state == BLOCKED", "False")
 
 
-@mutant(IN_TURN, run=admission)
+@mutant(IN_TURN, run=with_late_activations(admission))
 def served_tenant_keeps_its_turn(patch: pytest.MonkeyPatch) -> None:
     """Tenants in turn: a tenant that was served stays first in the round."""
     plant(patch, AdmissionQueue, "left", "elif is_served", "elif False")
 
 
-@mutant(BY_PRIORITY, run=admission)
+@mutant(BY_PRIORITY, run=with_late_activations(admission))
 def worse_priority_passes(patch: pytest.MonkeyPatch) -> None:
     """Lowest priority first: a tenant is represented by the last of its lanes."""
     waiting = "self._waiting(limit, tenant)"
@@ -139,7 +139,7 @@ def full_tenant_never_reopened(patch: pytest.MonkeyPatch) -> None:
     plant(patch, ActorPermits, "give_back", "lane_in(permit.lane).share", "lane_in(permit.lane)[0]")
 
 
-@mutant(STOPPED, run=admission)
+@mutant(STOPPED, run=with_late_activations(admission))
 def stopped_limit_admits(patch: pytest.MonkeyPatch) -> None:
     """A limit whose admission is stopped goes on."""
     plant(patch, ActorPermits, "room", "if scope in self.stopped", "if False")

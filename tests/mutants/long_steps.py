@@ -22,30 +22,30 @@ from paxos_ray.simulation.workloads.step_ledger import (
 )
 from paxos_ray.simulation.workloads.workflow_ledger import LEFT, OUTPUT
 from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant
+from tests.mutants.mutant import PROGRESS, mutant, with_late_activations
 from tests.mutants.workflows import workflows
 
 
-@mutant(CLAIMS, run=workflows)
+@mutant(CLAIMS, run=with_late_activations(workflows))
 def attempt_claimed_too_late(patch: pytest.MonkeyPatch) -> None:
     """Claimed attempts: a process gets an attempt that was claimed or given up before."""
     plant(patch, ActorSteps, "claim", " and record.state == ASKED", "")
 
 
-@mutant(FENCED, run=workflows)
+@mutant(FENCED, run=with_late_activations(workflows))
 def lost_process_still_reports(patch: pytest.MonkeyPatch) -> None:
     """Fenced reports: the store takes those of a process that only seemed dead."""
     rule = "(record.state, record.claimant) != (CLAIMED, claimant)"
     plant(patch, ActorSteps, "report", rule, "record.claimant != claimant")
 
 
-@mutant(FENCED, run=workflows)
+@mutant(FENCED, run=with_late_activations(workflows))
 def stopped_process_still_reports(patch: pytest.MonkeyPatch) -> None:
     """Fenced reports: the store takes the checkpoints and the output of a stopped attempt."""
     plant(patch, ActorSteps, "report", "if record.stop_ms", "if False")
 
 
-@mutant(FENCED, run=workflows)
+@mutant(FENCED, run=with_late_activations(workflows))
 def report_applied_twice(patch: pytest.MonkeyPatch) -> None:
     """Fenced reports: the store applies a late copy of a report."""
     plant(patch, ActorSteps, "report", "number != record.reports + 1", "False")
@@ -78,25 +78,25 @@ def given_up_after_its_outcome(patch: pytest.MonkeyPatch) -> None:
     plant(patch, ActorSteps, "give_up", "record.state != state or ", "")
 
 
-@mutant(WATCHED, run=workflows)
+@mutant(WATCHED, run=with_late_activations(workflows))
 def note_hides_a_process(patch: pytest.MonkeyPatch) -> None:
     """Watched processes: a step that was once lost in a host is not adopted when it is detached."""
     plant(patch, History, "_add_note", "deaths + 1, time_ms, is_detached", "deaths + 1, time_ms")
 
 
-@mutant(ALONE, run=workflows)
+@mutant(ALONE, run=with_late_activations(workflows))
 def next_attempt_beside_the_former(patch: pytest.MonkeyPatch) -> None:
     """A new host starts the process of an attempt while that of the former one is in its grace."""
     plant(patch, AttemptWatch, "_follow", "elif view.earlier", "elif False")
 
 
-@mutant(PROGRESS, run=workflows)
+@mutant(PROGRESS, run=with_late_activations(workflows))
 def unwanted_process_stays(patch: pytest.MonkeyPatch) -> None:
     """No process left behind: the supervisor does not kill one that has no record."""
     plant(patch, ProcessSweeper, "sweep", "for process in unwanted", "for process in ()")
 
 
-@mutant(PROGRESS, run=workflows)
+@mutant(PROGRESS, run=with_late_activations(workflows))
 def record_outlives_its_process(patch: pytest.MonkeyPatch) -> None:
     """No process left behind: only a host removes the record of a stopped attempt."""
     plant(patch, ProcessSweeper, "sweep", "for operation in overdue", "for operation in ()")
@@ -109,19 +109,19 @@ def checkpoint_acknowledged_early(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Runs, "_note_attempts", rule, "self.steps.note_saved(attempt)")
 
 
-@mutant(CHECKPOINTS, run=workflows)
+@mutant(CHECKPOINTS, run=with_late_activations(workflows))
 def failed_run_loses_its_checkpoints(patch: pytest.MonkeyPatch) -> None:
     """The checkpoints of a run go when it fails, although it can be retried."""
     plant(patch, ActorRuns, "_replace", "keeps_checkpoints=True", "keeps_checkpoints=False")
 
 
-@mutant(LEFT, run=workflows)
+@mutant(LEFT, run=with_late_activations(workflows))
 def checkpoint_outlives_its_run(patch: pytest.MonkeyPatch) -> None:
     """The checkpoint of a cancelled step stays in the store."""
     plant(patch, ActorRuns, "_close", "keeps_checkpoints=False", "keeps_checkpoints=True")
 
 
-@mutant(OUTPUT, run=workflows)
+@mutant(OUTPUT, run=with_late_activations(workflows))
 def output_of_a_lost_process_stays(patch: pytest.MonkeyPatch) -> None:
     """Followers are not told that a detached step starts over."""
     plant(patch, ActorSteps, "apply", "if progress.has_output and", "if False and")

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.durable.calling import host_calls, pending_calls
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.simulation.schedules.plan import draw
 from paxos_ray.simulation.schedules.schedule import Schedule
 from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
@@ -136,3 +137,16 @@ def with_patient_callers(run: Callable[[int], str | None]) -> Callable[[int], st
 
     patiently.__name__ = f"{run.__name__} and patient callers"
     return patiently
+
+
+def with_late_activations(run: Callable[[int], str | None]) -> Callable[[int], str | None]:
+    """The schedules of `run`, in which hosts read each start back before they call its method, as
+    they do under `max_runs` and on an island of an earlier level."""
+
+    def lately(seed: int) -> str | None:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
+            return run(seed)
+
+    lately.__name__ = f"{run.__name__} and late activations"
+    return lately

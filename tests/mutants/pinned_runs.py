@@ -11,7 +11,7 @@ from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
 from paxos_ray.simulation.workloads.workflow_ledger import HANDOVER, KEPT, OLD_STATE, PINNED
 from tests.core.harness import plant
-from tests.mutants.mutant import mutant
+from tests.mutants.mutant import mutant, with_late_activations
 
 
 def pinned(seed: int) -> str | None:
@@ -27,13 +27,13 @@ def pin_is_ignored(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(PINNED, run=pinned)
+@mutant(PINNED, run=with_late_activations(pinned))
 def migration_before_the_fit(patch: pytest.MonkeyPatch) -> None:
     """Fit comes first: the actor of a run is migrated, although the run then pauses."""
     plant(patch, VersionChoice, "_activate_with_current_code", "migration is not None", "False")
 
 
-@mutant(OLD_STATE, run=pinned)
+@mutant(OLD_STATE, run=with_late_activations(pinned))
 def old_code_gets_a_new_state(patch: pytest.MonkeyPatch) -> None:
     """Old code reads old states: a retry keeps its code, although newer code has had its actor."""
     plant(
@@ -41,7 +41,7 @@ def old_code_gets_a_new_state(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(HANDOVER, run=pinned)
+@mutant(HANDOVER, run=with_late_activations(pinned))
 def move_repeats_a_step(patch: pytest.MonkeyPatch) -> None:
     """Moves wait for steps: a run is replayed with the new code while its steps are running."""
     plant(patch, MovingRuns, "tick", "with_steps.get(actor)", "None")

@@ -13,7 +13,7 @@ from paxos_ray.simulation.workloads.actor_ledger import QUERIES, STATE
 from paxos_ray.simulation.workloads.retention_ledger import FAILED_KEPT, IN_USE, REPORTED
 from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
 from tests.core.harness import plant
-from tests.mutants.mutant import mutant, with_patient_callers
+from tests.mutants.mutant import mutant, with_late_activations, with_patient_callers
 
 
 def retention(seed: int) -> str | None:
@@ -34,19 +34,19 @@ def query_is_no_use(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(IdleWatch, "note_query", lambda *_: None)
 
 
-@mutant(IN_USE, run=retention)
+@mutant(IN_USE, run=with_late_activations(retention))
 def unwatched_time_counts(patch: pytest.MonkeyPatch) -> None:
     """Watched slots: the time in which a host has reported no uses counts as idle."""
     plant(patch, IdleActors, "_check", "now < watch.ready", "False")
 
 
-@mutant(IN_USE, run=with_patient_callers(retention_and_separate_reads))
+@mutant(IN_USE, run=with_late_activations(with_patient_callers(retention_and_separate_reads)))
 def use_after_the_question_ignored(patch: pytest.MonkeyPatch) -> None:
     """The store decides: it deletes an actor that was used since it has asked about it."""
     plant(patch, IdleActors, "_note_use", "self._asked.pop(key, None)", "pass")
 
 
-@mutant(STATE, QUERIES, IN_USE, run=retention)
+@mutant(STATE, QUERIES, IN_USE, run=with_late_activations(retention))
 def deleted_actor_stays_in_memory(patch: pytest.MonkeyPatch) -> None:
     """The store decides: the next turn has the state from before the deletion."""
     plant(patch, IdleWatch, "answer", "self._cache.set_state(actor, None)", "pass")

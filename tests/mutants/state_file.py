@@ -30,7 +30,7 @@ from paxos_ray.simulation.workloads.stored_twin import (
 from paxos_ray.simulation.world.citizen_file import SimulatedCitizenFile
 from paxos_ray.simulation.world.state_file import SimulatedStateFile, SimulatedTransaction
 from tests.core.harness import plant
-from tests.mutants.mutant import mutant
+from tests.mutants.mutant import mutant, with_late_activations
 from tests.mutants.workflows import workflows
 
 
@@ -39,7 +39,7 @@ def stored(seed: int) -> str | None:
     return run_schedule(seed, workload=Workload.STORED).failure
 
 
-@mutant(SAME_STATE, run=stored)
+@mutant(SAME_STATE, run=with_late_activations(stored))
 def cache_outlives_a_change(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: after a checkpoint, the cache still has the old value of a row."""
     plant(patch, StoredRows, "_set", "self._cache.forget(self._cache_owner, key)", "0")
@@ -51,7 +51,7 @@ def unwritten_changes_not_read(patch: pytest.MonkeyPatch) -> None:
     plant(patch, StoredRows, "_items", "[self._recent, *self._unwritten]", "[self._recent]")
 
 
-@mutant(SAME_STATE, run=stored)
+@mutant(SAME_STATE, run=with_late_activations(stored))
 def cleared_range_still_read(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: the rows of a range that was removed are read until a checkpoint."""
     patch.setattr(Ranges, "gaps", lambda _, start, end, __: iter([(start, end)]))
@@ -63,7 +63,7 @@ def size_lost_in_a_restart(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Table, "load", "natural(snapshot)", "0")
 
 
-@mutant(SAME_STATE, SOUND_FILE, run=stored)
+@mutant(SAME_STATE, SOUND_FILE, run=with_late_activations(stored))
 def rows_written_without_their_head(patch: pytest.MonkeyPatch) -> None:
     """Atomic checkpoint: the rows of a checkpoint that fails are in the file all the same."""
     plant(patch, SimulatedTransaction, "__init__", "rows.copy()", "rows")
@@ -75,31 +75,31 @@ def failed_checkpoint_forgotten(patch: pytest.MonkeyPatch) -> None:
     plant(patch, StoredTables, "_applying", "layers or [Changes()]", "layers[:1] or [Changes()]")
 
 
-@mutant(BAD_READ, "OSError in the core or the simulation", run=stored)
+@mutant(BAD_READ, "OSError in the core or the simulation", run=with_late_activations(stored))
 def bad_read_becomes_a_reply(patch: pytest.MonkeyPatch) -> None:
     """A bad read is no reply: its error is caught like that of any operation."""
     patch.setattr(file_rows, "UnreadableState", OSError)
 
 
-@mutant(SOUND_FILE, SAME_STATE, run=stored)
+@mutant(SOUND_FILE, SAME_STATE, run=with_late_activations(stored))
 def removed_range_stays_in_the_totals(patch: pytest.MonkeyPatch) -> None:
     """Damage is found: the stored sum of a table still has the rows of a range that was removed."""
     plant(patch, FileRows, "applying", "hashes -= removed.hashes", "pass")
 
 
-@mutant(SAME_STATE, run=workflows)
+@mutant(SAME_STATE, run=with_late_activations(workflows))
 def keys_do_not_expire_after_a_restart(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: a replica that opens its file does not look for keys that expire."""
     plant(patch, IdempotencyKeys, "restore", "-inf", "inf if type(calls) is int else -inf")
 
 
-@mutant(KEYS_HOLD, run=workflows)
+@mutant(KEYS_HOLD, run=with_late_activations(workflows))
 def keys_of_a_successor_removed(patch: pytest.MonkeyPatch) -> None:
     """Nothing scans: the keys of a new object go with those of a retired one of the same name."""
     patch.setattr(RetiredKeys, "give_to_successor", lambda *_: None)
 
 
-@mutant(KEYS_HOLD, run=workflows)
+@mutant(KEYS_HOLD, run=with_late_activations(workflows))
 def retired_keys_still_found(patch: pytest.MonkeyPatch) -> None:
     """Nothing scans: the keys of a retired object hold until they are removed."""
     plant(patch, IdempotencyKeys, "_find", "name in self.retired.next_keys", "False")
@@ -148,19 +148,19 @@ def no_adoption_at_a_restart(patch: pytest.MonkeyPatch) -> None:
     plant(patch, stored_twin, "unadopted_among", "number == min(labels)", "True")
 
 
-@mutant(SAME_STATE, SOUND_FILE, run=stored)
+@mutant(SAME_STATE, SOUND_FILE, run=with_late_activations(stored))
 def conversion_keeps_old_rows(patch: pytest.MonkeyPatch) -> None:
     """Atomic checkpoint: a conversion begins with the rows of one that was interrupted."""
     patch.setattr(SimulatedStateFile, "empty", lambda _: None)
 
 
-@mutant(SAME_STATE, run=stored)
+@mutant(SAME_STATE, run=with_late_activations(stored))
 def failed_conversion_loses_rows(patch: pytest.MonkeyPatch) -> None:
     """Atomic checkpoint: after a conversion has failed, tables have only their later changes."""
     plant(patch, StoredTables, "give_up", "rows.in_memory()", "rows.pending()[0].rows")
 
 
-@mutant(SAME_STATE, run=stored)
+@mutant(SAME_STATE, run=with_late_activations(stored))
 def snapshot_in_a_conversion_is_old(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: during the conversion, a snapshot lacks the changes since it began."""
     plant(patch, StoredRows, "in_memory", "changes.apply_to(oldest.rows)", "pass")
@@ -172,19 +172,19 @@ def copy_without_pending_changes(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Replica, "snapshot", "stored.pending()", "None")
 
 
-@mutant(SAME_STATE, run=stored)
+@mutant(SAME_STATE, run=with_late_activations(stored))
 def copy_without_unwritten_changes(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: a citizen that joins lacks the changes that are being written."""
     plant(patch, StoredTables, "pending", "rows.pending()", "rows.pending()[:1]")
 
 
-@mutant(SAME_STATE, SOUND_FILE, run=stored)
+@mutant(SAME_STATE, SOUND_FILE, run=with_late_activations(stored))
 def copy_is_out_of_date(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: a copy ends although a checkpoint has changed the file since."""
     plant(patch, SimulatedStateFile, "has_same_commit", "self._head is copy._head", "copy._head")
 
 
-@mutant(SOUND_FILE, run=stored)
+@mutant(SOUND_FILE, run=with_late_activations(stored))
 def scan_ignores_checkpoints(patch: pytest.MonkeyPatch) -> None:
     """Damage is found: a checkpoint does not correct the sums of a scan that is under way."""
     plant(patch, StoredTables, "write", "self._checked = checked", "pass")

@@ -43,7 +43,7 @@ from paxos_ray.simulation.workloads.workflow_ledger import (
 )
 from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
 from tests.core.harness import plant
-from tests.mutants.mutant import PROGRESS, mutant
+from tests.mutants.mutant import PROGRESS, mutant, with_late_activations
 
 
 def workflows(seed: int) -> str | None:
@@ -58,7 +58,7 @@ def workflows_and_separate_reads(seed: int) -> str | None:
         return workflows(seed)
 
 
-@mutant(PATH, run=workflows)
+@mutant(PATH, run=with_late_activations(workflows))
 def outcomes_reach_the_method_together(patch: pytest.MonkeyPatch) -> None:
     """Journal order: the method gets all outcomes of an activation at once, but singly in a
     replay."""
@@ -82,7 +82,7 @@ def steps_under_way_not_stored(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Activations, "_outcome", "if execution.attempts.under_way", "if False")
 
 
-@mutant(SENT, run=workflows)
+@mutant(SENT, run=with_late_activations(workflows))
 def replay_sends_again(patch: pytest.MonkeyPatch) -> None:
     """Messages sent once: a replay sends the messages of the journal's last entry again."""
     plant(patch, Replay, "_drop_repeated", "if seen[", "if recipient or seen[")
@@ -95,7 +95,7 @@ def signal_left_out_of_a_replay(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Execution, "_apply", rule, f"{rule} and not self.is_replaying")
 
 
-@mutant(PATH, SENT, run=workflows)
+@mutant(PATH, SENT, run=with_late_activations(workflows))
 def cancellation_left_out_of_a_replay(patch: pytest.MonkeyPatch) -> None:
     """Recorded signals: a cancellation reaches the method when it arrives, but not in a replay."""
     rule = "kind == journal.CANCEL"
@@ -108,7 +108,7 @@ def early_signal_dropped(patch: pytest.MonkeyPatch) -> None:
     plant(patch, RunMail, "_route_to_queued", "turn.method == SIGNAL_RUN", "False")
 
 
-@mutant(ACCOUNTED, run=workflows)
+@mutant(ACCOUNTED, run=with_late_activations(workflows))
 def signal_after_the_end_vanishes(patch: pytest.MonkeyPatch) -> None:
     """Signals accounted for: one that is on its way when its run ends is dropped."""
     plant(patch, ActorRuns, "keep_signal", "elif run.state in ENDED and", "elif False and")
@@ -126,31 +126,31 @@ def continuation_loses_signals(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Activations, "_continued", "in execution.inbox.unread()", "in ()")
 
 
-@mutant(LATE, run=workflows)
+@mutant(LATE, run=with_late_activations(workflows))
 def late_outcome_dropped(patch: pytest.MonkeyPatch) -> None:
     """Late outcomes: that of a cancelled attempt is not recorded."""
     plant(patch, StoppedAttempts, "end", "if not attempt.has_noticed", "if False")
 
 
-@mutant(LATE, run=workflows)
+@mutant(LATE, run=with_late_activations(workflows))
 def retry_ignores_late_results(patch: pytest.MonkeyPatch) -> None:
     """Late outcomes: a retry runs a step again that has completed after the run's failure."""
     plant(patch, Replay, "_late_results", "if key in self._steps", "if False")
 
 
-@mutant(LATE, run=workflows_and_separate_reads)
+@mutant(LATE, run=with_late_activations(workflows_and_separate_reads))
 def retry_overtakes_an_attempt(patch: pytest.MonkeyPatch) -> None:
     """Late outcomes: a retry does not wait for the attempts that the failure has cancelled."""
     patch.setattr(StoppedAttempts, "hold_retry", lambda *_: False)
 
 
-@mutant(CLEANUP, run=workflows)
+@mutant(CLEANUP, run=with_late_activations(workflows))
 def cleanup_overtakes_an_attempt(patch: pytest.MonkeyPatch) -> None:
     """Cleanup waits: a step begins while one that was cancelled still runs."""
     plant(patch, StoppedAttempts, "add", "if attempt.is_cleaned_up", "if False")
 
 
-@mutant(OWN_RESULT, run=workflows)
+@mutant(OWN_RESULT, run=with_late_activations(workflows))
 def step_known_by_its_position(patch: pytest.MonkeyPatch) -> None:
     """Step identity: the arguments of a step do not count, so only its position tells it from
     others."""
@@ -179,50 +179,50 @@ def replay_forgets_failed_attempts(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Execution, "_apply_outcome", "failures += 1", "failures += not self.is_replaying")
 
 
-@mutant(OUTPUT, run=workflows)
+@mutant(OUTPUT, run=with_late_activations(workflows))
 def output_of_a_lost_attempt_stays(patch: pytest.MonkeyPatch) -> None:
     """Followers are not told that a step runs again on another host."""
     plant(patch, StepAttempts, "restore", "history.with_output", "set()")
 
 
-@mutant(HANDOVER, run=workflows)
+@mutant(HANDOVER, run=with_late_activations(workflows))
 def handover_ignores_steps(patch: pytest.MonkeyPatch) -> None:
     """A slot leaves its host while steps are under way."""
     plant(patch, StepQueue, "_begin", "attempt.actor.slot.steps[attempt] = None", "pass")
 
 
-@mutant(PATH, run=workflows)
+@mutant(PATH, run=with_late_activations(workflows))
 def misfit_goes_on(patch: pytest.MonkeyPatch) -> None:
     """A replay skips the outcome of a step that the code does not ask for."""
     plant(patch, Execution, "_apply_outcome", "raise self._missing_step(entry.name)", "return")
     patch.setattr(Replay, "_check_new_steps", lambda *_: None)
 
 
-@mutant(PROGRESS, run=workflows)
+@mutant(PROGRESS, run=with_late_activations(workflows))
 def paused_run_not_resumed(patch: pytest.MonkeyPatch) -> None:
     """New code is not tried on a run that is paused."""
     plant(patch, Tables, "_declare_runs", "in (RUNNING, PAUSED)", "== RUNNING")
 
 
-@mutant(SIGNALS, PROGRESS, run=workflows)
+@mutant(SIGNALS, PROGRESS, run=with_late_activations(workflows))
 def pause_uses_up_a_signal(patch: pytest.MonkeyPatch) -> None:
     """A message for a run is removed by an activation that only pauses or migrates it."""
     plant(patch, outcomes, "_add_run", "FAILED if message in untaken else used_up", "used_up")
 
 
-@mutant(PATH, run=workflows)
+@mutant(PATH, run=with_late_activations(workflows))
 def old_run_takes_the_patch(patch: pytest.MonkeyPatch) -> None:
     """`patched` is true in a run that had passed its line."""
     plant(patch, Execution, "patched", "= not self.is_replaying", "= True")
 
 
-@mutant(PATH, run=workflows)
+@mutant(PATH, run=with_late_activations(workflows))
 def retry_drops_a_compensated_error(patch: pytest.MonkeyPatch) -> None:
     """A retry drops an error to which the method has responded with further steps."""
     plant(patch, History, "_add", "self._last_errors.clear()", "pass")
 
 
-@mutant(STATE, run=workflows)
+@mutant(STATE, run=with_late_activations(workflows))
 def call_during_a_run(patch: pytest.MonkeyPatch) -> None:
     """A call changes an actor between two activations of its run."""
     bug = "or (actor.run and actor.queue[0].method != 'call') or"

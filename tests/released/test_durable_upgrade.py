@@ -10,6 +10,7 @@ import pytest
 import paxos_ray
 from tests.released.installed import (
     CITIZENS,
+    NEWEST,
     OLDEST_SERVED_RELEASE,
     RENEW,
     Packages,
@@ -19,12 +20,14 @@ from tests.released.installed import (
     releases_of_citizens,
 )
 from tests.released.payments import ACCOUNTS
+from tests.released.waiting_jobs import KEYS
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 PAYMENTS = Path(__file__).with_name("payments.py")
 ALBUMS = Path(__file__).with_name("albums.py")
+JOBS = Path(__file__).with_name("waiting_jobs.py")
 HOST_PIDS = "sorted({accounts[key].host_pid() for key in range(ACCOUNTS)})"
 ROUNDS_PER_STAGE = 5
 
@@ -79,6 +82,34 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
         new.ask("check_albums(island)")
         for key in range(ACCOUNTS):
             check_history(key, new.ask(f"island.actors('accounts')[{key}].history()"), results)
+
+
+def test_an_old_host_takes_starts_and_goes_on_with_early_runs(tmp_path: Path) -> None:
+    """The island has the highest level, so its new hosts give runs early activations."""
+    packages = Packages(tmp_path, NEWEST)
+    packages.upgrade()
+    with old_and_new(packages) as (old, new):
+        new.ask("str(island := paxos_ray.launch('shop', 1, progress=False))")
+        old.ask(f"globals().update(runpy.run_path({str(JOBS)!r}))")
+        old.ask("str(paxos_ray.attach('shop').actors('jobs', WaitingJob, hosts=2))")
+        new.ask("str(jobs := island.actors('jobs')), str(runs := [])")
+
+        def hosts() -> dict[int, str]:
+            return dict(new.ask(f"[jobs[key].host() for key in range({KEYS})]"))
+
+        def start(keys: range) -> None:
+            new.ask(f"runs.extend(jobs[key].work.start() for key in {keys!r})")
+            until(lambda: new.ask("all(run.status().state == 'waiting' for run in runs)"))
+
+        first, second = until(lambda: len(found := hosts()) == 2 and found)
+        start(range(KEYS, 2 * KEYS))
+        packages.install_beside(NEWEST)
+        new.ask(f"os.kill({first}, 9), os.kill({second}, 9)")
+        until(lambda: set(hosts().values()) == {NEWEST})
+        start(range(2 * KEYS, 3 * KEYS))
+        new.ask("str([run.signal('go') for run in runs])")
+        results = new.ask("[run.result(LIMIT_S) for run in runs]")
+        assert results == [[paxos_ray.__version__, NEWEST]] * KEYS + [[NEWEST, NEWEST]] * KEYS
 
 
 def go_there_and_back(packages: Packages, old: Program) -> None:

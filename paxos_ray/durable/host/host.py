@@ -62,7 +62,14 @@ from paxos_ray.durable.host.slot_mail import SlotMail
 from paxos_ray.durable.host.slots import Batch, Slot, Stream
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns import Turns
-from paxos_ray.machines.actors.schema.answers import HOSTS_CHANGED, HostView, MailEvent, Owner
+from paxos_ray.machines.actors.schema.answers import (
+    HOSTS_CHANGED,
+    NEW_ACTOR,
+    HostView,
+    MailEvent,
+    NewActorEvent,
+    Owner,
+)
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -165,6 +172,11 @@ class Host:
         """Take an event of the store. Events may be lost, repeated or late, so each is a hint."""
         if event in (HOSTS_CHANGED, RETIRED):  # the next view says what that means for this host
             self.refresh()
+            return
+        if event[0] == NEW_ACTOR:
+            new = NewActorEvent._make(event[1:])
+            if (slot := self.slots.get(new.slot)) is not None:
+                self.store.on_new_actor(slot, new)
             return
         index, number, mail = MailEvent.parse(event)
         if (slot := self.slots.get(index)) is not None:

@@ -84,6 +84,7 @@ class RunStarts:
         after_all_entries = maxsize
         then = partial(self._on_record, turn)
         read = partial(self._journals.read_page, actor, turn.run_id, after_all_entries, then)
+        actor.after_commits(self._store.load_admission)
         actor.after_commits(read)
 
     def _on_record(self, turn: Turn, page: RunPage) -> None:

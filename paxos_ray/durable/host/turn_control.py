@@ -44,6 +44,9 @@ class TurnControl(Protocol):
     def abort(self, turn: Turn, outcome: Outcome) -> None:
         """End a turn that has left its queue."""
 
+    def end(self, turn: Turn, outcome: Outcome) -> None:
+        """Act on the outcome of a turn that no longer runs."""
+
     def discard(self, actor: Actor, outcome_of: Callable[[Turn], Outcome | None]) -> bool:
         """End turns that wait in a queue."""
 

@@ -15,6 +15,8 @@ and meanwhile begins neither a turn nor an activation, and stays in memory.
   `Turns.finish` or `Turns.abort`.
 - `Actor.run`: a run occupies it, and only queries and activations begin. Ended by the activation in
   which the method returns or raises, or by `Runs.end`.
+- `ActiveRun.early`: the store has yet to confirm the start of its run, which has no second
+  activation until then. Ended by the answer to that commit, or by `Runs.end`.
 - `ActiveRun.is_blocked`: its run waits for `max_runs`. Ended by the store's message that resumes
   it, or by its cancellation.
 - `GrowingRuns.postponed`: its run waits for room on the island. Ended by `GrowingRuns.tick`.

@@ -25,6 +25,7 @@ import pickle
 import secrets
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -85,6 +86,8 @@ MAX_CONTINUATIONS: Final = 100
 """A cancellation is raised where a method waits. So a method that always continues as new without
 waiting would never get it. If a cancellation has been passed on this many times, the run ends as if
 it had been cancelled before its first line."""
+
+_START_POLL_S: Final = 0.005
 
 
 class _RunInstance:
@@ -376,6 +379,10 @@ class Activations:
         client = self._runner.island._client  # noqa: SLF001 - of this package
         subject = f"the {'arguments' if is_call else 'result'} of {turn.method}"
         with moving_value(turn):
+            # The store keeps no value for a run that it does not know, and a call's run is created
+            # by the commit of its start.
+            while turn.run is not None and turn.run.early is not None:
+                time.sleep(_START_POLL_S)
             content = large_values.keep(client, self._name_of(turn), pickled, subject)
         return large_values.placeholder(content, is_call)
 

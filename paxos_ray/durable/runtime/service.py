@@ -51,6 +51,7 @@ from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import named
@@ -387,7 +388,7 @@ class HostService:
             set_outcome(self._rest, None, None)
 
     async def _follow_events(self) -> None:
-        keys = frozenset((self.host.id, None))
+        keys = frozenset((self.host.id, new_actors_of(self.host.id), None))
         while not self._client.closed:
             watch = Watch(self._client, self._name, keys, self._client.seen, None)
             with self._lock:

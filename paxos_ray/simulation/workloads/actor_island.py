@@ -27,7 +27,7 @@ from paxos_ray.machines.actors.schema.answers import CommitResult, LoadedActor
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.limit_rows import Refusals
 from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail
-from paxos_ray.machines.actors.schema.run_rows import RunRow, run_rows
+from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING, RunKey, RunRow, run_rows
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import InvalidClass, TooManyMessages
 from paxos_ray.machines.level import Feature
@@ -198,9 +198,11 @@ class Session:
         self.name = island.append(encode_open(_NEVER_MS)).position
         self._applied = 0
 
-    def apply(self, operation: Operation) -> Any:
-        """Apply an operation now. Returns its result, or raises its error."""
-        sent = for_level(operation, self._island.replica.level)  # as a client does
+    def apply(self, operation: Operation, highest_level: int = LEVEL) -> Any:
+        """Apply an operation now, in a form that a process with this `highest_level` knows. Returns
+        its result, or raises its error."""
+        level = min(self._island.replica.level, highest_level)
+        sent = for_level(operation, level)  # as a client does
         body = encode_batch(self.name, self._applied + 1, self._applied, [sent])
         self._applied += 1
         result = value_of(self._island.append(body, operation).replies[0])
@@ -219,8 +221,28 @@ class Session:
             self._island.refused = Refusals._make(refusals).queued
         outcomes = [fields.get(name, []) for name in Commit._fields[2:]]
         commit = Commit.parse((host, slots, *outcomes), range(SLOTS))
-        accepted = CommitResult._make(result).accepted
-        self._island.check_commit(commit, accepted, run_rows(fields.get("runs", [])))
+        answer = CommitResult(*result)
+        rows = run_rows(fields.get("runs", []))
+        if "early" in fields:
+            rows = self._without_overruled(rows, fields["early"], answer)
+        self._island.check_commit(commit, answer.accepted, rows)
+
+    def _without_overruled(
+        self, rows: list[RunRow], early: list[RunKey], answer: CommitResult
+    ) -> list[RunRow]:
+        """The rows of a commit that may count. An early activation does not, if the store has
+        overruled its host."""
+        counts = self._island.ledger.counts
+        kept = list(rows)
+        for name in early:
+            own = [row for row in rows if (row.key, row.id) == name]
+            start, *shared = [row for row in own if row.state in (RUNNING, WAITING)]
+            if start.slot in answer.accepted:
+                verdict = "overruled" if name in answer.overruled else "confirmed"
+                counts[f"start {verdict} {'with' if shared else 'before'} its activation"] += 1
+            if name in answer.overruled:
+                kept = [row for row in kept if row not in shared]
+        return kept
 
 
 class Process:
@@ -229,6 +251,8 @@ class Process:
     def __init__(self, island: ActorIsland, name: str) -> None:
         self.island, self.name, self.clock = island, name, island.clock
         self.alive = True
+        self.highest_level = LEVEL
+        """The highest feature level that its release knows."""
         self._backlog: list[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
         self._session = Session(island)
         self._written_ms = self._answered_ms = 0  # writes and their answers keep their order
@@ -277,7 +301,7 @@ class Process:
         result, error = None, None
         if not ends or self.island.random.random() < 0.5:
             try:
-                result = self._session.apply(operation)
+                result = self._session.apply(operation, self.highest_level)
             except TooManyMessages as refusal:
                 error = refusal
         if ends:

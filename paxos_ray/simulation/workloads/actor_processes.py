@@ -27,8 +27,10 @@ from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.simulation.workloads.actor_collections import CollectionTurn
 from paxos_ray.simulation.workloads.actor_island import ActorIsland, Process
@@ -59,6 +61,13 @@ class HostProcess(Process):
         self.skew_ms = 0
         self._evicts = settings.cache_bytes < HostSettings().cache_bytes
         self.after(0, self._tick)
+
+    @property
+    def event_keys(self) -> tuple[str | None, ...]:
+        """The keys of the events that a host of its release watches."""
+        if self.highest_level < Feature.EARLY_ACTIVATIONS:
+            return None, self.name
+        return None, self.name, new_actors_of(self.name)
 
     def kill(self) -> None:
         """End the process. The coordinator notices that a little later."""

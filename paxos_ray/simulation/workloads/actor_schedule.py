@@ -241,7 +241,7 @@ class ActorSchedule:
             self._planning = True
             self._clock.after(island.delay(), self._start_hosts)
         for host in self._hosts.values():
-            if host.alive and not host.deaf and event.key in (None, host.name):
+            if host.alive and not host.deaf and event.key in host.event_keys:
                 for _ in range(1 + happens("repeated event") - happens("lost event")):
                     host.after(island.delay("late event"), host.host.on_event, event.value)
 

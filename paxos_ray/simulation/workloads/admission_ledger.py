@@ -83,6 +83,14 @@ class AdmissionLedger:
         self._passed = {}
         self._view = self._view._replace(waiting={})
 
+    def note_run_bounds(self, scopes: dict[str, Bounds]) -> None:
+        """From now on, runs may begin only within these bounds, even if those were higher before.
+        The store counts starts only while it has a rate, so the earlier ones are forgotten."""
+        self.highest |= scopes
+        self.bounds |= scopes
+        self._starts.clear()
+        self.note_new_bounds()
+
     def _check_passing(self, lane: Lane, passed: Counter[Lane], other: Lane, count: int) -> None:
         if other.priority == lane.priority:
             passed[other] += count

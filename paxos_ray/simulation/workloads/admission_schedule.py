@@ -23,7 +23,7 @@ from paxos_ray.simulation.workloads.workflow_processes import WorkflowCaller
 from paxos_ray.simulation.workloads.workflow_schedule import ORDERS
 
 _KEYS: Final = [key for keys in keys_in_few_slots(2, 4) for key in keys]
-_TENANTS: Final = "", "acme", "bolt"
+TENANTS: Final = "", "acme", "bolt"
 _PERIODS_MS: Final = 50, 200
 _STEP_LIMIT: Final = "a"
 _RATES: Final = {"step emits": 0.0, "slow step": 0.1, "step fails": 0.2, "late read": 0.04}
@@ -67,7 +67,7 @@ class AdmissionSchedule(LimitSchedule):
         self._island.after_entry = self._check_entry
         caller = WorkflowCaller(self._island, "p", self._hosts)
         self._callers = [caller]
-        tenants = random.sample(_TENANTS, random.choice((2, 2, 3)))
+        tenants = random.sample(TENANTS, random.choice((2, 2, 3)))
         priorities = random.choice(((0,), (0,), (-1, 0), (0, 0, 3)))
         for key in self._keys:
             tenant = random.choice(tenants)
@@ -102,7 +102,7 @@ class AdmissionSchedule(LimitSchedule):
     def _set_bounds(self, limit: str, whole: Bounds, of_tenant: Bounds) -> None:
         ledger = self._admission
         highest = ledger.highest if limit == MAX_RUNS else self._ledger.limits.highest_shares
-        scopes = {limit: whole, **{share_of(limit, each): of_tenant for each in _TENANTS}}
+        scopes = {limit: whole, **{share_of(limit, each): of_tenant for each in TENANTS}}
         for scope, bounds in scopes.items():
             table = self._ledger.limits.highest if scope == _STEP_LIMIT else highest
             table[scope] = max(table.get(scope, bounds), bounds)

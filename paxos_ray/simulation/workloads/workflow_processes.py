@@ -40,6 +40,7 @@ from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
 from paxos_ray.machines.errors import UnknownObject
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, RECEIPTS, WALL_OFFSET_MS
 from paxos_ray.simulation.workloads.actor_processes import KEY_TTL_MS, CallerProcess, HostProcess
 from paxos_ray.simulation.workloads.coroutines import ask, drive
@@ -179,6 +180,11 @@ class WorkflowHost(HostProcess):
         """Let a workflow go on, check what it has done, and give the outcome to the host."""
         self._replayed.clear()
         island = self.island
+        if turn.run is not None and turn.run.early is not None:
+            island.ledger.early.add((turn.actor.key, turn.run_id))
+            island.ledger.on_early(turn.actor.key)
+        elif self.highest_level < LEVEL and (turn.actor.key, turn.run_id) in island.ledger.early:
+            island.ledger.counts["older host goes on with an early run"] += 1
         outcome = self._activations.run(turn)
         if (update := outcome.run) is not None:
             entries = [Entry.unpack(each).kind for each in update.entries]

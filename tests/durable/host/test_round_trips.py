@@ -33,6 +33,7 @@ def queries(monkeypatch):
 @pytest.mark.parametrize(("level", "reads"), [(LEVEL, 2), (LEVEL + 1, 3)])
 def test_an_actor_and_its_run_come_in_one_read(island, queries, monkeypatch, level, reads):
     monkeypatch.setattr(Feature, "FEWER_READS", level)
+    monkeypatch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
     run = island.actors("jobs", Job, hosts=1)["a"].job.start()
     until(lambda: run.status().state == "waiting")
     requests = [each for method, args, _ in queries if method == "fetch" for each in args[0]]

@@ -1,4 +1,4 @@
-"""When a host sends its commits."""
+"""When a host sends its commits, and which events replace its reads."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from paxos_ray.durable.data.protocol import BATCH_BYTES
-from paxos_ray.durable.host.slots import Slot
+from paxos_ray.durable.host.slots import Actor, Slot
 from paxos_ray.durable.host.store_client import MAX_LINGER_S, StoreClient
+from paxos_ray.machines.actors.schema.answers import NewActorEvent
 
 
 @pytest.mark.parametrize(
@@ -35,3 +36,25 @@ def test_a_small_commit_waits_briefly_while_turns_are_ready(
     store.unsent_bytes = size
     store.flush(after_s, backlog_s)
     assert bool(writes) == is_sent
+
+
+@pytest.mark.parametrize(
+    ("change", "is_used"),
+    [
+        ({}, True),
+        ({"commits": 6}, True),  # the answer to that commit is on its way
+        ({"commits": 4}, False),  # the fifth commit may have created the actor
+        ({"epoch": 1}, False),
+        ({"id": "another"}, False),
+    ],
+)
+def test_only_a_fresh_event_replaces_the_read_of_a_start(change: dict, is_used: bool) -> None:
+    reads, answers = [], []
+    island = SimpleNamespace(read=lambda query, done: reads.append(query))
+    store = StoreClient("carts", "host", island, *[lambda *_: None] * 3)
+    slot = Slot(0, 2, 0, 0, {}, committed=5)
+    store.load_start(Actor("key", slot), "id", answers.append)
+    event = NewActorEvent(0, 2, 5, "key", "id", "work", is_outdated=False, admits_runs=True)
+    store.on_new_actor(slot, event._replace(**change))
+    store.flush(0, 0)
+    assert (len(answers), len(reads)) == (is_used, not is_used)

@@ -61,8 +61,13 @@ from paxos_ray.machines.actors.schema.run_rows import (
     CONTINUED,
     END_RUN,
     FOR_RUNS,
+    RUN_KEYS,
+    RUNNING,
     RUNS,
+    WAITING,
+    RunKey,
     RunRow,
+    RunVersion,
     run_rows,
 )
 from paxos_ray.machines.actors.schema.step_rows import ASK, AttemptName, StepOrder
@@ -98,6 +103,7 @@ class CommitMethods(Kinship, ReadChecks):
         results=rows_of(ResultRow),
         items=ITEMS,
         runs=RUNS,
+        early=RUN_KEYS,
         permits=rows_of(PermitRow),
         begun=list_of(TEXT),
         ended=list_of(TEXT),
@@ -118,11 +124,13 @@ class CommitMethods(Kinship, ReadChecks):
         results: list[Fields] = _NONE,
         items: list[Fields] = _NONE,
         runs: list[Fields] = _NONE,
+        early: list[RunKey] = _NONE,
         permits: list[Fields] = _NONE,
         begun: list[str] = _NONE,
         ended: list[str] = _NONE,
     ) -> Fields:
         """Apply the outcomes of turns. `begun` and `ended` name the permits whose attempts have.
+        `early` names the runs that start in this commit, and whose methods the host has called.
 
         Returns a `CommitResult`. If any of the last three fields is given, it returns a pair of
         that and the `Refusals` of permits."""
@@ -139,7 +147,8 @@ class CommitMethods(Kinship, ReadChecks):
             refusals = self._apply_permits(context, host, asked)
             rows = _without_refused(rows, refusals)
         outcomes = host, slots, states, replies, handled, timers, messages, starts, results
-        result = self._commit(context, Commit.parse(outcomes, accepted), accepted, items, rows)
+        commit = Commit.parse(outcomes, accepted)
+        result = self._commit(context, commit, accepted, items, rows, early)
         return (result, tuple(refusals)) if has_permits else result
 
     def _commit(
@@ -149,6 +158,7 @@ class CommitMethods(Kinship, ReadChecks):
         accepted: dict[int, None],
         items: list[Fields],
         runs: list[RunRow],
+        early: list[RunKey],
     ) -> Fields:
         """Apply a `commit` that has only rows of the `accepted` slots, and the items and runs of
         these slots. Returns a `CommitResult`."""
@@ -156,9 +166,18 @@ class CommitMethods(Kinship, ReadChecks):
             self._tables.runs.prefetch((run.key, run.id) for run in runs)
         if runs and commit.messages and self._permits.limits_runs:
             self._inherit_before_start(context, commit.messages)
+        unconfirmed = set(early)
+        overruled: dict[RunKey, None] = {}
         for run in runs:  # before the messages that have started them are removed
             if run.slot in accepted:
+                name = run.key, run.id
+                if name in overruled and run.state in (RUNNING, WAITING):
+                    continue  # the early activation: rule "confirmed starts"
                 self._apply_run(context, run)
+                if name in unconfirmed and run.state == RUNNING:
+                    unconfirmed.remove(name)
+                    if not self._has_begun_as_assumed(run):
+                        overruled[name] = None
         ended = self._apply_outcomes(context, commit)
         if runs and self._runs.families:
             self._lift_orders([run for run in runs if run.slot in accepted])
@@ -169,7 +188,8 @@ class CommitMethods(Kinship, ReadChecks):
                 self._items.apply(row)
         if self._idle.is_active:
             self._idle.apply(context, commit)
-        return tuple(CommitResult(list(accepted), ended, self.island.full()))
+        result = CommitResult(list(accepted), ended, self.island.full(), list(overruled))
+        return tuple(result) if overruled else result[:-1]
 
     # -- actors, callers and messages -----------------------------------------------------------
 
@@ -230,6 +250,13 @@ class CommitMethods(Kinship, ReadChecks):
             payloads = chain(row.entries, (payload for _, payload in signals))
             self.island.values.drop_unused(context, holder, row.children, payloads)
         self._runs.apply(context, row)
+
+    def _has_begun_as_assumed(self, start: RunRow) -> bool:
+        """Whether the run of a start that was just applied may go on, with the code of its host."""
+        run = self._runs.get(start.key, start.id)
+        assert run is not None
+        own_code = RunVersion(self._hosts.slots[start.slot].version)
+        return run.state == RUNNING and self._runs.versions.of(run) == own_code
 
     def _free_spent(self, context: Context, row: RunRow) -> None:
         """Free the idempotency keys of the steps that have ended, and all that these retain."""

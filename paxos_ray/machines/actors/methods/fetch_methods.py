@@ -110,6 +110,8 @@ class FetchMethods(StoreBase):
                 return tuple(Owner(slot.host, slot.epoch)), 0
             case "outdated", index if SLOT.fits(index):
                 return self._is_outdated(index), 0
+            case ("admits runs",):
+                return not self._permits.limits_runs, 0
             case "replies", str(caller), int(index), int(after):
                 if caller not in self._callers:
                     return None, 0  # its session has ended: rule "low-water mark"
@@ -174,10 +176,6 @@ class FetchMethods(StoreBase):
         # The key of a message has no reply, but the result of `post`.
         reply = StoredResult._make(found).reply
         return found, len(reply) if type(reply) is bytes else 0
-
-    def _is_outdated(self, index: int) -> bool:
-        """Whether newer code is deployed than the owner of a slot has."""
-        return self._hosts.slots[index].version < self._hosts.version
 
 
 def _size_of_replies(commit: StoredReplies) -> int:

@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.kinship import Kinship
+from paxos_ray.machines.actors.schema.answers import NEW_ACTOR, NewActorEvent, new_actors_of
 from paxos_ray.machines.actors.schema.attribute_rows import (
     GIVEN_ATTRIBUTES,
     GivenAttributes,
@@ -27,6 +28,7 @@ from paxos_ray.machines.actors.schema.family_rows import (
 from paxos_ray.machines.actors.schema.holders import (
     RUN_HOLDER_LENGTH,
 )
+from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import (
     NO_TIMER,
     Delivery,
@@ -117,6 +119,8 @@ class StartMethods(Kinship):
             self._give_attributes(context, name, GivenAttributes._make(attributes))
         if large_value is not None:
             self._keep_value(context, name, *large_value)
+        if number and context.level >= Feature.EARLY_ACTIVATIONS:
+            self._announce_new_actor(context, name, method, number)
         return number
 
     def _create_run(
@@ -159,6 +163,30 @@ class StartMethods(Kinship):
             self.island.note_key(holder, self.name, f"{len(key)}:{key}{id}")
             holder = run_holder
         self._retain_run(holder, key, id)
+
+    def _announce_new_actor(self, context: Context, name: RunKey, method: str, number: int) -> None:
+        """Save the host its read, if the start with this message's `number` creates its actor."""
+        # The host also reads a run's tenant, which a start in an old form gets only after this.
+        if self._tables.run_attributes:
+            return
+        key, id = name
+        index = slot_of(key)
+        slot = self._hosts.slots[index]
+        # A host that is behind reads many actors at once, which costs less than an event for each.
+        is_behind = self._mail.get(index, number - 1) is not None
+        if not slot.host or is_behind or self._states.get(key) is not None:
+            return
+        event = NewActorEvent(
+            slot=index,
+            epoch=slot.epoch,
+            commits=slot.commits,
+            key=key,
+            id=id,
+            method=method,
+            is_outdated=self._is_outdated(index),
+            admits_runs=not self._permits.limits_runs,
+        )
+        context.publish((NEW_ACTOR, *event), new_actors_of(slot.host))
 
     def _make_guest(self, context: Context, name: RunKey, parent: Parent) -> None:
         guest = self._runs.get(*name)

@@ -6,6 +6,7 @@ They are sent as plain values, as the rows of `rows` are. Those that contain oth
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
 from paxos_ray.machines.actors.schema.retention_rows import (
@@ -39,13 +40,38 @@ class MailEvent(NamedTuple):
         return cls(slot, number, Mail._make(mail) if mail else None)
 
 
+NEW_ACTOR: Final = "new actor"
+
+
+def new_actors_of(host: str) -> str:
+    """The key of a host's `NewActorEvent`s. Hosts of earlier releases do not watch it."""
+    return f"{NEW_ACTOR} {host}"
+
+
+class NewActorEvent(NamedTuple):
+    """Follows the `MailEvent` of a start whose actor does not exist, and has what the host would
+    read for that run. The slot had had this many `commits` in its `epoch`. The event is sent after
+    the mark `NEW_ACTOR`."""
+
+    slot: int
+    epoch: int
+    commits: int
+    key: str
+    id: str
+    method: str
+    is_outdated: bool
+    admits_runs: bool
+
+
 class CommitResult(NamedTuple):
     """The slots whose commits were `accepted`, the callers whose sessions have `ended`, and the
-    stores that are `full`: see `IslandServices.full`."""
+    stores that are `full`: see `IslandServices.full`. The runs whose early activations were
+    `overruled` are only sent if there are any."""
 
     accepted: list[int]
     ended: list[str]
     full: dict[str, int]
+    overruled: Sequence[tuple[str, str]] = ()
 
 
 class ClaimedSlot(NamedTuple):

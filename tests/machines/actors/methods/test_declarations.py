@@ -45,7 +45,7 @@ RELEASED_OPERATIONS = {
 FIELDS = {
     "claim_slots": "keep_ms",
     "commit_turns": """reads states replies handled timers messages starts results items runs
-        permits begun ended""",
+        early permits begun ended""",
     "delete_run": "force asking is_committed",
     "deliver": "parent",
     "post": "parent",

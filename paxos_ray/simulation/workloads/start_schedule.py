@@ -1,0 +1,117 @@
+"""The workload `starts`: the workload `admission`, in which `max_runs` comes and goes.
+
+A host gives a new run an early activation if it has read that the group has no such limit. Here a
+limit, a rate, a tenant's bound or a stop often comes between that read and the host's commit, so
+that the store has to overrule it. Some hosts are of the release before early activations: they stay
+at its feature level, and send its forms of the operations. Slots move between both kinds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
+from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Bounds, share_of
+from paxos_ray.machines.level import Feature
+from paxos_ray.simulation.workloads.actor_ledger import CALL, QUERY
+from paxos_ray.simulation.workloads.actor_schedule import FAULTS, FAULTS_MS
+from paxos_ray.simulation.workloads.admission_schedule import TENANTS, AdmissionSchedule
+from paxos_ray.simulation.workloads.workflow_methods import Code
+from paxos_ray.simulation.workloads.workflow_processes import WAYS, WorkflowCaller, WorkflowHost
+from paxos_ray.simulation.workloads.workflow_schedule import ORDERS
+
+_OLDER_SHARE: Final = 0.3  # of the hosts
+_FIRST_MS: Final = 100  # by then, the first hosts usually have their slots
+_LAST_MS: Final = 500
+_PERIOD_MS: Final = 50
+
+
+class StartSchedule(AdmissionSchedule):
+    """The schedule of a seed. `note` is called with a line for each event."""
+
+    def __init__(self, seed: int, note: Callable[[str], None] | None = None) -> None:
+        super().__init__(seed, note)
+        if self._random.random() < 0.7:  # a batch that is full takes no activation
+            self._batch_bytes = BATCH_BYTES
+        self._is_pinned = self._random.random() < 0.3
+        self._is_brief = self._random.random() < 0.6  # only the others begin by sending a message
+
+    def _choose_keys(self) -> None:
+        super()._choose_keys()
+        del self._keys[self._random.randint(2, 4) :]
+
+    def _code_of(self, version: int) -> Code:
+        return (
+            super()._code_of(version)._replace(is_pinned=self._is_pinned, is_brief=self._is_brief)
+        )
+
+    def _new_host(self, id: str, version: int) -> WorkflowHost:
+        host = super()._new_host(id, version)
+        if self._random.random() < _OLDER_SHARE:
+            self._ledger.counts["older host"] += 1
+            host.highest_level = Feature.EARLY_ACTIVATIONS - 1
+            host.host.store.level = host.highest_level
+        return host
+
+    def _plan(self) -> None:
+        random = self._random
+        clock = self._clock
+        self._deploy(0, random.choice((1, 2)))
+        self._island.after_entry = self._check_entry
+        caller = WorkflowCaller(self._island, "p", self._hosts)
+        self._callers = [caller]
+        self._ledger.on_early = self._race
+        self._set_bounds("a", Bounds(at_once=random.randint(2, 9)), Bounds())
+        if random.random() < 0.6:  # an activation that needs a permit shares no commit
+            self._ledger.limits.highest.clear()
+        for key in self._keys:
+            self._plan_start(caller, key, random.randrange(_FIRST_MS, _LAST_MS))
+        faults = ("scale", "dismiss") if self._ledger.is_planned else (*FAULTS, "kill", "kill")
+        for fault in random.choices([*faults, "snapshot"], k=random.choice((1, 2, 2))):
+            clock.at(random.randrange(_FIRST_MS, _LAST_MS + 100), self._inject, fault)
+
+    def _plan_start(self, caller: WorkflowCaller, key: str, at_ms: int) -> None:
+        random = self._random
+        way = random.choice(("start", "start", random.choice(WAYS)))
+        tenant = random.choice(TENANTS) if way == "start" else ""
+        self._admission.lanes[key] = tenant, 0
+        caller.after(at_ms, caller.start, way, key, (tenant, 0, ()) if tenant else ())
+        if random.random() < 0.2:  # at any point of the start
+            self._clock.at(at_ms + 3 * self._island.delay(), self._hold_runs)
+
+    def _race(self, key: str) -> None:
+        """Let other things happen while an early activation is on its way to the store."""
+        random = self._random
+        if self._clock.now >= FAULTS_MS:
+            return
+        if random.random() < 0.4:
+            self._hold_runs()
+        if random.random() < 0.3:
+            runs = [run for run in self._island.runs() if run.key == key]
+            for run in runs:
+                self._give(random.choice(list(ORDERS)), run)
+        if random.random() < 0.3:
+            (caller,) = self._callers
+            caller.after(0, caller.make, random.choice((CALL, QUERY, DELETE)), key)
+
+    def _hold_runs(self) -> None:
+        """Limit or stop the admission of runs for a while."""
+        random = self._random
+        duration_ms = random.choice((5, 20, 60, 150))
+        if random.random() < 0.5:
+            self._stop(MAX_RUNS, True)
+            self._clock.after(duration_ms, self._stop, MAX_RUNS, False)
+        else:
+            self._limit_runs(self._draw_bounds(1, share=0.8), self._draw_bounds(1, share=0.5))
+            self._clock.after(duration_ms, self._limit_runs, Bounds(), Bounds())
+
+    def _limit_runs(self, whole: Bounds, of_tenant: Bounds) -> None:
+        self._ledger.counts["changed limit"] += 1
+        # The store keeps the starts of a rate for a period, even if the rate is gone by then.
+        whole = whole._replace(period_ms=_PERIOD_MS)
+        of_tenant = of_tenant._replace(period_ms=_PERIOD_MS)
+        shares = {share_of(MAX_RUNS, tenant): of_tenant for tenant in TENANTS}
+        self._admission.note_run_bounds({MAX_RUNS: whole, **shares})
+        self._island.change(Store.set_bounds, (*whole, *of_tenant), {}, is_declared=False)

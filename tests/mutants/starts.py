@@ -1,0 +1,60 @@
+"""The rules by which the start of a run and its first activation share a commit."""
+
+from __future__ import annotations
+
+import pytest
+
+from paxos_ray.durable.host import early_activations
+from paxos_ray.durable.host.early_activations import EarlyActivations
+from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.simulation.workloads.admission_ledger import RUN_RATE, STOPPED
+from paxos_ray.simulation.workloads.limit_ledger import MAX_RUNS
+from paxos_ray.simulation.workloads.start_schedule import StartSchedule
+from paxos_ray.simulation.workloads.workflow_ledger import COMMITTED, JOURNAL, SENT
+from tests.core.harness import plant
+from tests.mutants.mutant import PROGRESS, mutant
+
+BEYOND_A_LIMIT = MAX_RUNS, RUN_RATE, STOPPED
+
+
+def starts(seed: int) -> str | None:
+    """Run the schedule of that seed with limits that come during starts."""
+    return StartSchedule(seed).run().failure
+
+
+@mutant(*BEYOND_A_LIMIT, run=starts)
+def every_start_confirmed(patch: pytest.MonkeyPatch) -> None:
+    """Confirmed starts: the store confirms the start of a run that has to wait."""
+    plant(patch, ActorStore, "_has_begun_as_assumed", "run.state == RUNNING and", "True or")
+
+
+@mutant(*BEYOND_A_LIMIT, JOURNAL, run=starts)
+def overruled_activation_stored(patch: pytest.MonkeyPatch) -> None:
+    """Confirmed starts: the store overrules a host, but applies the row of its activation."""
+    plant(patch, ActorStore, "_commit", "if name in overruled and", "if False and")
+
+
+@mutant(*BEYOND_A_LIMIT, COMMITTED, run=starts)
+def overruled_host_goes_on(patch: pytest.MonkeyPatch) -> None:
+    """Confirmed starts: a host takes no notice that the store has overruled it."""
+    plant(patch, EarlyActivations, "_on_answer", "in batch.overruled", "in ()")
+
+
+@mutant(*BEYOND_A_LIMIT, JOURNAL, run=starts)
+def activation_follows_an_unconfirmed_start(patch: pytest.MonkeyPatch) -> None:
+    """Confirmed starts: an activation that has missed its start's commit takes the next one,
+    without waiting for the answer."""
+    rule = " and self._store.is_open(turn.actor.slot, early.batch)"
+    plant(patch, EarlyActivations, "hold", rule, "")
+
+
+@mutant(SENT, run=starts)
+def message_of_an_overruled_activation_leaves(patch: pytest.MonkeyPatch) -> None:
+    """Confirmed starts: an activation that sends a message shares the commit of its start."""
+    plant(patch, early_activations, "_is_only_a_row", "outcome.messages or ", "")
+
+
+@mutant(PROGRESS, run=starts)
+def held_outcome_forgotten(patch: pytest.MonkeyPatch) -> None:
+    """Confirmed starts: an outcome that was held back stays so after the confirmation."""
+    plant(patch, EarlyActivations, "_on_answer", "early.outcome is not None", "False")

@@ -1,0 +1,21 @@
+"""A run that has to wait does nothing, even if its limit comes during its start."""
+
+from __future__ import annotations
+
+from paxos_ray.simulation import Tally, Workload, run_schedule
+
+
+def test_a_few_schedules_hold_and_have_each_kind_of_start() -> None:
+    tally = Tally()
+    for seed in range(16):
+        summary = run_schedule(seed, workload=Workload.STARTS)
+        assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
+        tally.add(summary)
+    wanted = [
+        "start confirmed with its activation",
+        "start confirmed before its activation",
+        "start overruled with its activation",
+        "start overruled before its activation",
+        "older host goes on with an early run",
+    ]
+    assert [name for name in wanted if not tally.deeds[name]] == []
