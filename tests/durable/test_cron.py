@@ -16,6 +16,7 @@ from paxos_ray.cli.commands.actor_output import inspection_lines
 from paxos_ray.durable.data import cron
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.actors.runs import timer_runs
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.operations import encode_clock
 from paxos_ray.testing import UnheardError
 from tests.durable import outside
@@ -174,7 +175,9 @@ def test_a_host_whose_clock_is_behind_repeats_no_time(island, jobs, monkeypatch)
 def test_a_host_can_lose_its_memory_at_each_commit(
     island, jobs, monkeypatch, method, commits, is_applied
 ):
-    commit_of = StoreClient._commit_of
+    # Whether an early activation shares a commit depends on the threads, and this test counts them.
+    monkeypatch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
+    rows_of = StoreClient._rows_of
     on_committed = StoreClient._on_committed
     left = 0
     doomed = []
@@ -182,18 +185,18 @@ def test_a_host_can_lose_its_memory_at_each_commit(
     def count_commit(store, taken):
         nonlocal left
         left -= 1
-        commit = commit_of(store, taken)
+        slots, fields = rows_of(store, taken)
         if left != 0:
-            return commit
+            return slots, fields
         doomed.append(taken)
-        return commit if is_applied else commit._replace(host="nobody")
+        return (slots if is_applied else []), fields
 
     def lose_answer(store, taken, answer, error):
         is_doomed = any(taken is each for each in doomed)
         on_committed(store, taken, None if is_doomed else answer, error)
 
     jobs["a"].begin(HOURLY, method)
-    monkeypatch.setattr(StoreClient, "_commit_of", count_commit)
+    monkeypatch.setattr(StoreClient, "_rows_of", count_commit)
     monkeypatch.setattr(StoreClient, "_on_committed", lose_answer)
     for number in range(1, commits + 1):
         left = number
