@@ -198,8 +198,9 @@ def older_citizens_error(island: str, ids: list[str]) -> UpgradeNeeded:
     return UpgradeNeeded(
         f"island {island!r} has citizens of paxos_ray 0.12 or earlier ({', '.join(sorted(ids))}), "
         "which cannot run beside this release. Either upgrade it through 0.14: install that on "
-        "every node, and run its `paxos-ray renew`. Or use the island's own release to shut it "
-        "down, if it is stored, or to make a backup; then launch or restore it with this one"
+        "every node, and run its `paxos-ray renew`. Or, if it is stored, run `paxos-ray shutdown` "
+        "and launch it with this release; if not, make a backup with the island's own release, "
+        "and restore that. The manual's page on upgrading has the steps"
     )
 
 
