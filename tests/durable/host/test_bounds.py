@@ -152,7 +152,7 @@ def test_large_results_arrive_in_bounded_responses(island, nodes, monkeypatch):
 def test_replies_that_were_received_leave_the_store(island, nodes):
     for call in [nodes[key].make.remote(100_000) for key in range(50)]:
         call.result()
-    (caller,) = host_of(island)._callers
+    (caller,) = host_of(island)._callers._callers
     requests = [("replies", caller, slot, 0) for slot in range(SLOTS)]
     until(lambda: len(repr(island._server.query("nodes", "actors.fetch", requests))) < 100_000)
 
