@@ -11,8 +11,6 @@ from paxos_ray.machines.actors.schema.item_rows import are_pairs
 from paxos_ray.machines.values.argument_kinds import ArgumentKind
 from paxos_ray.machines.values.checks import integer, native
 
-WITH_ATTRIBUTES: Final = "actors.with_attributes"
-
 MAX_PRIORITY: Final = 1_000
 MAX_TAGS: Final = 16
 MAX_TEXT_LENGTH: Final = 200

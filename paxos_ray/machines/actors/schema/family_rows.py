@@ -7,9 +7,6 @@ from typing import Final, NamedTuple
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-FOR_PARENT: Final = "actors.for_parent"
-IN_PARENTS_PLACE: Final = "actors.in_parents_place"
-
 MAX_ANCESTORS: Final = 100
 """The most ancestors of a run that the store looks at. It is part of `Feature.SHARED_PLACES`."""
 
