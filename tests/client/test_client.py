@@ -74,6 +74,10 @@ class Coordinator:
 
         self._ask(name, arguments).add_done_callback(forward)
 
+    async def keep_line(self, policy: object) -> None:
+        """No line is ever opened. The client's task stays here until the client is closed."""
+        await asyncio.sleep(3600)
+
     def _ask(self, name: str, arguments: tuple[Any, ...]) -> Future[Any]:
         future: Future[Any] = Future()
         with self._news:

@@ -110,9 +110,8 @@ class RowCopy:
         file.size_bytes = 0
         file.draft = Mock(sender="")
         monkeypatch.setattr(SnapshotInstaller, "_copy_pages", Mock())
-        donor = SimpleNamespace(freeze=SimpleNamespace(remote=self._ask))
-        monkeypatch.setattr("paxos_ray.transport.ray_calls.find_named", lambda *_: donor)
-        monkeypatch.setattr("paxos_ray.transport.peer.Peer", lambda *_: donor)
+        donor = SimpleNamespace(request=self._ask)
+        monkeypatch.setattr(SnapshotInstaller, "_find_donor", lambda *_: ("donor", donor))
         monkeypatch.setattr(rows, "part_of", lambda _: part)
         unused: Any = None
         self.installer = SnapshotInstaller(
@@ -128,17 +127,17 @@ class RowCopy:
         self._parts.pop(0)
         return self.installer.progress.failures
 
-    def _ask(self, *arguments: object) -> Any:
+    def _ask(self, request: Any) -> Any:
         self.steps.append("ask")
-        self.asked.append(arguments[-1])
+        self.asked.append(request.position)
         return SimpleNamespace(get=self._answer)
 
-    def _answer(self, _: float) -> tuple[()]:
+    def _answer(self, _: float) -> dict[str, tuple[()]]:
         self.read_bytes.append(self.installer.progress.read_bytes)
         if not self._parts[0]:
             raise ProcessEnded("the donor has ended")
         self._parts[0] -= 1
-        return ()
+        return {"part": ()}
 
     def _write(self, part: Any, on_step: Any) -> None:
         for _ in range(2 * part.builds_index):
