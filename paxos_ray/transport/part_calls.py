@@ -5,7 +5,8 @@ a second, or when there are a hundred. So a quick copy keeps hundreds of MB ther
 reader holds only two parts, and the memory of both processes includes the pages that they touch.
 
 The parts therefore go by a line. Without one, as with a donor of 0.13 or 0.14, they go by Ray at a
-limited rate. The line is not supervised by echoes as others are: a copy of pages begins again when
+limited rate. A request whose line breaks or stays silent is repeated by Ray, so a bad line never
+fails a copy. The line is not supervised by echoes as others are: a copy of pages begins again when
 an answer is lost, so it is better to wait for a donor that has paused.
 """
 
@@ -14,12 +15,13 @@ from __future__ import annotations
 import asyncio
 import time
 import weakref
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.interfaces import CallFailed, NoAnswer
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line
 from paxos_ray.transport import ray_shutdown
 from paxos_ray.transport.line_rpc import call_by_line
@@ -28,6 +30,10 @@ from paxos_ray.wire.requests import PART_INTERVAL_S, PART_REQUESTS, READ_PART, R
 
 MAX_LINES: Final = 3
 """A copy that has lost this many lines goes on by Ray."""
+
+LINE_TIMEOUT_S: Final = 30.0
+"""The longest wait for an answer by a line. A donor keeps the stream of a snapshot for twice as
+long, so Ray can still fetch the rest."""
 
 _INTRODUCTION_TIMEOUT_S: Final = 5.0
 
@@ -93,25 +99,35 @@ class _AnswerByLine(Generic[A]):
         future: Future[A] = Future()
 
         def done(answer: Any, error: Exception | None) -> None:
-            if error is None:
-                future.set_result(answer)
-            else:
-                future.set_exception(error)
+            with suppress(InvalidStateError):  # `ray_shutdown` has ended the wait
+                if error is None:
+                    future.set_result(answer)
+                else:
+                    future.set_exception(error)
 
         self._line = line
+        self._donor = donor
+        self._request = request
         self._future = future
         arguments = line, donor.credentials, READ_PART, tuple(request.plain()), done
         shared_loop().call_soon_threadsafe(call_by_line, *arguments)
 
     def get(self, timeout: float | None = None) -> A:
-        """See `Answer.get`. A line that gives no answer in time is closed."""
+        """See `Answer.get`. If the line gives no answer, it is closed, and the request is repeated
+        by Ray, with the full `timeout`."""
+        with suppress(LineLost):
+            return self._await_line(timeout)
+        return self._donor.request(self._request).get(timeout)
+
+    def _await_line(self, timeout: float | None) -> A:
+        limit_s = LINE_TIMEOUT_S if timeout is None else min(timeout, LINE_TIMEOUT_S)
         try:
-            return ray_shutdown.wait(self._future, timeout)
+            return ray_shutdown.wait(self._future, limit_s)
         except TimeoutError:
             if self._future.done():  # the donor has raised it, or has just answered
                 return self._future.result()
             _close(self._line)
-            raise NoAnswer("no answer") from None
+            raise LineLost("the line has stayed silent") from None
 
 
 def _close(line: Line) -> None:

@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import pytest
 
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.client.interfaces import NoAnswer, ProcessLost
-from paxos_ray.lines.errors import LineLost
+from paxos_ray.client.interfaces import ProcessLost
 from paxos_ray.lines.server import LineServer
 from paxos_ray.transport import part_calls
 from paxos_ray.transport.line_rpc import ServedMethod, line_methods
 from paxos_ray.transport.part_calls import MAX_LINES, PartCalls
+from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.requests import PART_INTERVAL_S, READ_PART, FetchSnapshot, ReadPages
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.soon import SOON_S, until
@@ -68,6 +68,7 @@ def pauses(monkeypatch):
     pauses = []
     clock = SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append)
     monkeypatch.setattr(part_calls, "time", clock)
+    monkeypatch.setattr(part_calls, "LINE_TIMEOUT_S", SOON_S)
     monkeypatch.setattr("paxos_ray.transport.peer.CONNECT_TIMEOUT_S", SOON_S)
     return pauses
 
@@ -104,15 +105,14 @@ def test_a_donor_that_was_away_gets_a_line_when_it_is_back(donor):
     assert ways(calls, 1) == ["line"]
 
 
-def test_a_lost_line_fails_its_call_and_is_replaced(donor):
+def test_a_lost_line_leaves_its_request_to_ray_and_is_replaced(donor):
     donor.listen()
     calls = PartCalls(donor)
     ways(calls, 2)
     donor.may_answer.clear()
     call = calls.request(PART)
     shared_loop().call_soon_threadsafe(calls._line.close)
-    with pytest.raises(LineLost):
-        call.get(SOON_S)
+    assert call.get(SOON_S) == "ray"
     donor.may_answer.set()
     assert ways(calls, 1) == ["line"]
 
@@ -123,7 +123,19 @@ def test_a_copy_whose_lines_stay_silent_goes_on_by_ray(donor):
     calls = PartCalls(donor)
     ways(calls, 1)
     for _ in range(MAX_LINES):
-        with pytest.raises(NoAnswer):
-            calls.request(PART).get(0)
+        assert calls.request(PART).get(0) == "ray"
         until(calls._line.closed.done)
     assert ways(calls, 1) == ["ray"]
+
+
+def test_an_answer_after_the_end_of_ray_is_dropped(donor):
+    donor.listen()
+    calls = PartCalls(donor)
+    ways(calls, 1)
+    donor.may_answer.clear()
+    call = calls.request(PART)
+    call._future.set_exception(RayNotInitialised("ended"))  # as `ray_shutdown.leave` does
+    with pytest.raises(RayNotInitialised):
+        call.get(SOON_S)
+    donor.may_answer.set()
+    assert ways(calls, 1) == ["line"]  # so the first answer has come, and has logged no error

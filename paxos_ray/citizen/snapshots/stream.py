@@ -1,7 +1,8 @@
 """Passes a large snapshot to its reader while it is being written.
 
 Otherwise Ray's store would hold all of it, on the nodes of both: a second copy of the state. In
-place of the pieces, the reader is given a `StreamAddress`, and fetches them from the donor itself.
+place of the pieces, the reader is given a `StreamAddress`, and fetches them from the donor itself,
+by a line if it can: see `transport.part_calls`.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ class PieceStream:
         """Set when the last piece was appended."""
         self._pieces = pieces
         self._fetched = 0
+        self._last_answer: list[Any] = []
         self._fetched_at = time.monotonic()
         self._changed = threading.Condition()
 
@@ -62,12 +64,15 @@ class PieceStream:
 
     def fetch(self, first: int, most: int = _PIECES_PER_FETCH) -> list[Any] | None:
         """The pieces from the number `first` on, as far as they are ready; None after the last one.
-        Raises `LookupError` unless that is the next piece, as after a lost answer."""
+        The latest call can be repeated, since its answer may be lost. Raises `LookupError` for any
+        other number than that of the next piece."""
         with self._changed:
+            if self._last_answer and first == self._fetched - len(self._last_answer):
+                return self._last_answer
             if first != self._fetched:
                 raise LookupError(f"the next piece of the snapshot is {self._fetched}, not {first}")
             was_complete = self.is_complete
-            pieces = self._pieces[first : first + most]
+            pieces = self._last_answer = self._pieces[first : first + most]
             self._fetched, self._fetched_at = first + len(pieces), time.monotonic()
             self._pieces[first : self._fetched] = [None] * len(pieces)
             self._changed.notify()
