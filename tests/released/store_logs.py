@@ -330,6 +330,27 @@ class Player:
         )
         run.group.call(method, *arguments, **fields)
 
+    def play_early_start(self) -> None:
+        """Start a run, and commit its start and its first activation, as a host that knows of no
+        limit does. This has no old form."""
+        if self.level < Feature.EARLY_ACTIVATIONS:
+            return
+        group = self.run().group
+        run = group.start(f"early {self.chance.randrange(1_000)}")
+        if run.state != QUEUED or group.ask("inspect", run.key)["run"]:
+            return
+        handled = [(number, HANDLED, "") for number in group.mail(run.key)]
+        activation = run.row(
+            self.any(RUNNING, WAITING),
+            entries=(self.payload(),),
+            output=(self.payload(),) * self.flag(),
+            version=self.any((), (group.version, True, False, "")),
+        )
+        runs = [run.row(RUNNING, entries=(self.payload(),)), *[activation] * self.flag()]
+        group.change("stop_admission", "", self.any(False, False, True))
+        group.commit(run.key, runs, early=[run.name], handled=handled)
+        group.change("stop_admission", "", False)
+
     def play_keyed_signal(self) -> None:
         run = self.run(*self.any(BEGUN, STATES))
         arguments = *run.name, SIGNAL_RUN, b"signal", False

@@ -22,7 +22,7 @@ def in_old_forms(body: bytes) -> bytes:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_random_log_has_the_same_outcomes_in_the_old_forms(seed, monkeypatch):
-    # An envelope hides the tenant from its start, which may then publish one more `NewActorEvent`.
+    # Early activations have no old form, and a start in an envelope publishes no `NewActorEvent`.
     monkeypatch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
     player = Player(seed, LEVEL)
     player.play(LEVEL)

@@ -30,7 +30,14 @@ from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turn_control import TurnControl
 from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
-from paxos_ray.machines.actors.schema.run_rows import NO_VERSION, NOTE, RUNNING, WAITING, RunPage
+from paxos_ray.machines.actors.schema.run_rows import (
+    NO_VERSION,
+    NOTE,
+    RUNNING,
+    UNKNOWN_RUN,
+    WAITING,
+    RunPage,
+)
 
 MAX_WAIT_S: Final = 0.02
 """How long the commit of a start waits for the activation, if nothing else waits for that commit.
@@ -74,6 +81,9 @@ class EarlyActivations:
         is_new = not start.is_retry and start.journal.version == NO_VERSION
         # The messages of a start give the run its large arguments, and its parent's tenant.
         is_complete = not outcome.messages
+        # A plain message inherits a tenant, too, which the host can read only once the run exists.
+        if not start.is_call and start.journal == UNKNOWN_RUN and self._store.has_attributes:
+            return False
         # A cancellation by force must come before the method.
         has_mail = actor.run_mail or start.start.early_mail
         # If the activation has killed a host, the store must know the run to count the next deaths.

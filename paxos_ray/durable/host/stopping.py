@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pickle
 from collections import deque
+from functools import partial
 from itertools import filterfalse
 
 from paxos_ray.durable.data.protocol import (
@@ -33,6 +34,10 @@ def stop(turns: Turns, call: Turn) -> None:
     """Carry out a call of one of the methods in `STOPPING`."""
     actor = call.actor
     if call.method == CANCEL_TURN:
+        if actor.run is not None and actor.run.early is not None:
+            # Its run could not pause before the start is confirmed, so the reply would come first.
+            actor.after_commits(partial(stop, turns, call))
+            return
         found: int = _cancel(turns, actor)
     elif call.method == DROP_MESSAGE:
         (id,), _ = pickle.loads(call.payload)

@@ -1,13 +1,17 @@
 """A new run's method is called before the store has confirmed its start."""
 
+import logging
 from math import inf
 
 import pytest
 
 from paxos_ray import Limit, context, query, step, workflow
+from paxos_ray.durable.data.protocol import CANCEL_TURN
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host import early_activations
 from paxos_ray.durable.host.early_activations import EarlyActivations
+from paxos_ray.durable.host.outcomes import OutcomeRecorder
+from paxos_ray.machines.actors.schema.run_rows import PAUSED, RUNNING
 from paxos_ray.machines.actors.store import ActorStore
 from tests.durable import outside
 from tests.durable.gated_jobs import note, starts
@@ -42,6 +46,14 @@ class Job:
     @workflow(pinned=True)
     async def pinned(self):
         await context().receive("go")
+
+    @workflow
+    async def parent(self, way):
+        getattr(context().actors["child"].child, way)()
+
+    @workflow
+    async def child(self):
+        logging.getLogger("children").info("it begins")
 
     def add(self):
         self.total += 1
@@ -144,3 +156,30 @@ def test_a_pin_is_kept(jobs):
     run = jobs["a"].pinned.start()
     until(lambda: run.status().state == "waiting")
     assert run.status().is_pinned
+
+
+@pytest.mark.parametrize("way", ["start", "send"])
+def test_a_child_has_the_tenant_of_its_parent_from_its_first_line(island, jobs, caplog, way):
+    caplog.set_level(logging.INFO, "children")
+    jobs["a"].parent.options(tenant="acme").start(way).result(SOON_S)
+    island.advance(0)
+    records = [each for each in caplog.records if each.name == "children"]
+    assert {each.paxos_tenant for each in records} == {"acme"}
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_cancelled_activation_has_paused_its_run_when_the_caller_is_told(jobs, monkeypatch):
+    states = []
+    record = OutcomeRecorder.record
+
+    def noting(recorder, turn, outcome):
+        states.append(outcome.run.state if outcome.run else turn.method)
+        record(recorder, turn, outcome)
+
+    monkeypatch.setattr(OutcomeRecorder, "record", noting)
+    run = jobs["a"].slow.start()
+    outside.wait("method")
+    assert jobs.cancel("a")
+    assert states[:3] == [RUNNING, PAUSED, CANCEL_TURN]
+    assert run.status().state == "paused"
+    outside.release("method")

@@ -21,6 +21,7 @@ from paxos_ray.machines.actors.schema.answers import (
     MailPage,
     Owner,
     RepliesPage,
+    StartHints,
     StoredResult,
 )
 from paxos_ray.machines.actors.schema.item_rows import (
@@ -110,8 +111,9 @@ class FetchMethods(StoreBase):
                 return tuple(Owner(slot.host, slot.epoch)), 0
             case "outdated", index if SLOT.fits(index):
                 return self._is_outdated(index), 0
-            case ("admits runs",):
-                return not self._permits.limits_runs, 0
+            case ("start hints",):
+                admits_runs = not self._permits.limits_runs
+                return tuple(StartHints(admits_runs, bool(self._tables.run_attributes))), 0
             case "replies", str(caller), int(index), int(after):
                 if caller not in self._callers:
                     return None, 0  # its session has ended: rule "low-water mark"

@@ -174,7 +174,7 @@ class OldForms(
     @change(parent=PARENT, method=_START_OR_MESSAGE, arguments=TUPLE)
     def for_parent(self, context: Context, parent: Fields, method: str, arguments: Fields) -> int:
         """The envelope for the `parent` of a start or a message."""
-        number: int = self.apply(method, arguments, context)
+        number = self._apply_enclosed(context, method, arguments)
         key, id_or_method, *_ = arguments
         if method in _MESSAGES:
             self._link_message(context, Parent._make(parent), key, id_or_method, number)
@@ -200,9 +200,19 @@ class OldForms(
     ) -> int:
         """The envelope for the `attributes` of a start."""
         latest_run = self._runs.last_number
-        number: int = self.apply(method, arguments, context)
+        number = self._apply_enclosed(context, method, arguments)
         if self._runs.last_number != latest_run:
             self._give_attributes(context, (key, id), GivenAttributes._make(given))
+        return number
+
+    def _apply_enclosed(self, context: Context, method: str, arguments: Fields) -> int:
+        """Apply a start or a message whose run may get a tenant afterwards."""
+        was_in_envelope = self._is_in_envelope
+        self._is_in_envelope = True
+        try:
+            number: int = self.apply(method, arguments, context)
+        finally:
+            self._is_in_envelope = was_in_envelope
         return number
 
     @since(Feature.RUN_VALUES)

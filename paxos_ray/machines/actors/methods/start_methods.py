@@ -166,8 +166,8 @@ class StartMethods(Kinship):
 
     def _announce_new_actor(self, context: Context, name: RunKey, method: str, number: int) -> None:
         """Save the host its read, if the start with this message's `number` creates its actor."""
-        # The host also reads a run's tenant, which a start in an old form gets only after this.
-        if self._tables.run_attributes:
+        # The host also reads a run's tenant, which a start in an envelope gets only after this.
+        if self._tables.run_attributes or self._is_in_envelope:
             return
         key, id = name
         index = slot_of(key)

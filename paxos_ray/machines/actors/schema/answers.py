@@ -63,6 +63,14 @@ class NewActorEvent(NamedTuple):
     admits_runs: bool
 
 
+class StartHints(NamedTuple):
+    """What a host reads with the start of a run: whether the group `admits_runs` without a limit,
+    and whether any run or message in it `has_attributes`, such as a tenant."""
+
+    admits_runs: bool
+    has_attributes: bool
+
+
 class CommitResult(NamedTuple):
     """The slots whose commits were `accepted`, the callers whose sessions have `ended`, and the
     stores that are `full`: see `IslandServices.full`. The runs whose early activations were

@@ -112,15 +112,16 @@ class Group:
         self.deploy(**fields)
         self.replace_host()
 
-    def commit(self, key: str, runs=(), items=(), permits=None, **rows: Any) -> Any:
+    def commit(self, key: str, runs=(), items=(), permits=None, early=(), **rows: Any) -> Any:
         """Commit rows, which lack their first field, in the slot of an actor. `permits` are the
-        last three fields of `commit_turns`, whose refusals this returns."""
+        last three fields of `commit_turns`, whose refusals this returns. `early` names runs."""
         slot = slot_of(key)
         _, epoch = self.fetch("epoch", slot)
         number = self.commits[slot, epoch] = self.commits.get((slot, epoch), 0) + 1
         rows |= {"items": items, "runs": runs}
         fields = {kind: [(slot, *row) for row in each] for kind, each in rows.items()}
         fields |= zip(("permits", "begun", "ended"), permits or (), strict=False)
+        fields["early"] = list(early)
         answer = self.call(Store.commit_turns, self.host, [(slot, epoch, number)], **fields)
         result, refusals = answer if any(permits or ()) else (answer, None)
         assert result[0] == [slot]
