@@ -104,8 +104,11 @@ class EarlyActivations:
         early = run.early
         if early is None:  # the host has ended the run
             return
+        is_overruled = (actor.key, run.id) in batch.overruled
+        if is_overruled and actor.turn is not None:
+            actor.turn.is_cancelled = True  # first, since its thread may be waiting for `run.early`
         run.early = None
-        if (actor.key, run.id) in batch.overruled:
+        if is_overruled:
             self._take_back(actor)
         elif early.outcome is not None:
             assert actor.turn is not None

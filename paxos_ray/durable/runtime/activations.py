@@ -80,7 +80,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     WAITING,
 )
 from paxos_ray.machines.classes.results import failure_of, raised
-from paxos_ray.machines.errors import NestedCall, TooLarge
+from paxos_ray.machines.errors import NestedCall, TooLarge, TurnCancelled
 
 MAX_CONTINUATIONS: Final = 100
 """A cancellation is raised where a method waits. So a method that always continues as new without
@@ -383,6 +383,8 @@ class Activations:
             # by the commit of its start.
             while turn.run is not None and turn.run.early is not None:
                 time.sleep(_START_POLL_S)
+            if turn.is_cancelled:  # its outcome is ignored, but the run would keep the value
+                raise TurnCancelled(f"{turn.method} was cancelled")
             content = large_values.keep(client, self._name_of(turn), pickled, subject)
         return large_values.placeholder(content, is_call)
 

@@ -11,6 +11,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.host import early_activations
 from paxos_ray.durable.host.early_activations import EarlyActivations
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
+from paxos_ray.durable.host.turns import Turns
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RUNNING
 from paxos_ray.machines.actors.store import ActorStore
 from tests.durable import outside
@@ -40,7 +41,11 @@ class Job:
         return await step(abs, -1)
 
     @workflow
-    async def large(self):
+    async def large(self, is_slow=False):
+        from tests.durable import outside
+
+        if is_slow:
+            outside.hold("method")
         return bytes(MESSAGE_BYTES + 1)
 
     @workflow(pinned=True)
@@ -183,3 +188,25 @@ def test_a_cancelled_activation_has_paused_its_run_when_the_caller_is_told(jobs,
     assert states[:3] == [RUNNING, PAUSED, CANCEL_TURN]
     assert run.status().state == "paused"
     outside.release("method")
+
+
+@pytest.mark.usefixtures("patient")
+def test_an_overruled_activation_stores_no_large_result(jobs, overruled, monkeypatch):
+    kept, dropped = [], []
+    finish = Turns.finish
+
+    def noting(turns, turn, *outcome):
+        if turn.is_cancelled:
+            dropped.append(turn.method)
+        finish(turns, turn, *outcome)
+
+    monkeypatch.setattr(Turns, "finish", noting)
+    monkeypatch.setattr(ActorStore, "_keep_value", lambda *arguments: kept.append(arguments))
+    jobs.stop_admission()
+    jobs["a"].large.start(is_slow=True)
+    outside.wait("method")
+    jobs["other"].add.remote().result(SOON_S)  # its commit takes the start along
+    until(lambda: overruled)
+    outside.release("method")
+    until(lambda: dropped)
+    assert not kept
