@@ -37,7 +37,7 @@ def overruled_activation_stored(patch: pytest.MonkeyPatch) -> None:
 @mutant(*BEYOND_A_LIMIT, COMMITTED, run=starts)
 def overruled_host_goes_on(patch: pytest.MonkeyPatch) -> None:
     """Confirmed starts: a host takes no notice that the store has overruled it."""
-    plant(patch, EarlyActivations, "_on_answer", "in batch.overruled", "in ()")
+    plant(patch, EarlyActivations, "_on_answer", "in early.batch.overruled", "in ()")
 
 
 @mutant(*BEYOND_A_LIMIT, JOURNAL, run=starts)

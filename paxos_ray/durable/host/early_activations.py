@@ -70,7 +70,7 @@ class EarlyActivations:
         batch.early.append((actor.key, run.id))
         run.early = EarlyStart(batch)
         # This comes before the steps of the activation, which wait for the same commit.
-        batch.then.append(partial(self._on_answer, actor, run, batch))
+        batch.then.append(partial(self._on_answer, actor, run))
         if not self._turns.scheduler.ready:  # else the activation may be far back in the queue
             self._store.keep_open(batch, self._turns.now + MAX_WAIT_S)
 
@@ -100,11 +100,12 @@ class EarlyActivations:
         self._store.stop_waiting(early.batch)
         return True
 
-    def _on_answer(self, actor: Actor, run: ActiveRun, batch: Batch) -> None:
+    def _on_answer(self, actor: Actor, run: ActiveRun) -> None:
+        # The batch is no argument, since it would then refer to itself, and keep the run in memory.
         early = run.early
         if early is None:  # the host has ended the run
             return
-        is_overruled = (actor.key, run.id) in batch.overruled
+        is_overruled = (actor.key, run.id) in early.batch.overruled
         if is_overruled and actor.turn is not None:
             actor.turn.is_cancelled = True  # first, since its thread may be waiting for `run.early`
         run.early = None
