@@ -25,7 +25,7 @@ from functools import partial
 from typing import Final
 
 from paxos_ray.durable.data.protocol import NO_RESULT
-from paxos_ray.durable.host.slots import ActiveRun, Actor, Batch, Blame, EarlyStart, Turn
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Blame, EarlyStart, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turn_control import TurnControl
 from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
