@@ -58,10 +58,17 @@ def till_with(prices):
     return Till
 
 
+def launch_archived(*arguments, **options):
+    """Returns when the archive has its first state, so that a restore replays all later calls."""
+    island = launch(*arguments, **options)
+    await_archive(island)
+    return island
+
+
 @pytest.mark.may_log("this citizen cannot start: .*'till'")
 def test_a_start_without_a_module_is_refused(name, installed, tmp_path: Path) -> None:
     places = {"storage": tmp_path / "files", "archive": tmp_path / "archive"}
-    island = launch(name, **places)
+    island = launch_archived(name, **places)
     till = island.deploy("till", till_with(installed.install(PRICES)))
     for _ in range(20):
         till.sell("tea")
@@ -91,7 +98,7 @@ def test_a_start_without_a_module_is_refused(name, installed, tmp_path: Path) ->
 def test_a_call_that_would_fail_now_needs_consent(name, installed, tmp_path: Path) -> None:
     """It is the very last call, which no file knows to be committed."""
     storage, archive = tmp_path / "files", tmp_path / "archive"
-    island = launch(name, storage=storage, archive=archive)
+    island = launch_archived(name, storage=storage, archive=archive)
     till = island.deploy("till", till_with(installed.install(PRICES)))
     till.note()
     till.sell("tea")
@@ -128,7 +135,7 @@ def test_a_timer_that_would_fail_now_is_noticed(name, installed, tmp_path: Path)
 def test_a_call_that_has_failed_stays_undone(name, installed, tmp_path: Path) -> None:
     """Its caller was told so, and may have made it again."""
     storage, archive = tmp_path / "files", tmp_path / "archive"
-    island = launch(name, 1, storage=storage, archive=archive)
+    island = launch_archived(name, 1, storage=storage, archive=archive)
     cls = till_with(installed.install(CHANGED))
     till = island.deploy("till", cls)
     with pytest.raises(TypeError, match="currency"):

@@ -43,11 +43,12 @@ OTHER = b"incorrect horse battery staple"
 NAME = "secret"
 
 KINDS: dict[str, type] = {CITIZEN: CitizenActor, COORDINATOR: Coordinator, DEPUTY: Deputy}
+STUBS = {"give", "settle"}  # only names, for the pickles of old classes
 DOORS = [
     (kind, name)
     for kind, actor in KINDS.items()
     for name, _ in inspect.getmembers(actor, inspect.isfunction)
-    if not name.startswith("_") and name not in UNGUARDED
+    if not name.startswith("_") and name not in UNGUARDED | STUBS
 ]
 
 
@@ -105,12 +106,18 @@ def test_each_method_refuses_unsigned_and_forged_calls(
 def test_each_method_verifies_signatures() -> None:
     for actor in (CitizenActor, CoordinatorActor, DeputyActor, StarterActor):
         for name, method in inspect.getmembers(actor, inspect.isfunction):
-            if not name.startswith("_") and name not in UNGUARDED:
+            if not name.startswith("_") and name not in UNGUARDED | STUBS:
                 assert name in actor.__dict__, f"{actor.__name__}.{name} is as it was inherited"
                 first = list(inspect.signature(method).parameters)[1]
                 assert first in ("signed", "round", "request"), "what comes is verified"
     assert len(DOORS) > 25
-    assert {"look", "watch", "give", "testify", "restore"} <= {name for _, name in DOORS}
+    assert {"look", "watch", "turn", "testify", "restore"} <= {name for _, name in DOORS}
+
+
+@pytest.mark.parametrize("name", sorted(STUBS))
+def test_the_stubs_of_former_methods_do_nothing(name: str) -> None:
+    with pytest.raises(NotImplementedError):
+        getattr(CitizenActor, name)(None)
 
 
 WAYS: dict[str, Callable[[Island], Any]] = {
