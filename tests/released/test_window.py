@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 HERE = Path(__file__).parent
 TOO_OLD = [*COMMITS][-3]
-REFUSAL = r"has citizens of paxos_ray 0\.12 or earlier .* through 0\.14.* shut it down.* backup"
+REFUSAL = r"has citizens of paxos_ray 0\.12 or earlier .* through 0\.14.*shutdown.* backup"
 ATTACH = "(island := paxos_ray.attach('shop'))"
 HAS_STATE_FILES = "all(not c.conversion and c.state_file_bytes for c in island.status().citizens)"
 COMMAND = (
