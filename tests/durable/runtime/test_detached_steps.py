@@ -125,7 +125,8 @@ def test_the_outcome_from_a_process_of_release_0_11_is_accepted(local, jobs, mon
         entry = "result", process._job.step, pickle.dumps("trained"), 0, "", 0, 0, 0
         entry += (), (), (), (), (), False, 0, (), False, (), False
         outcome = pickle.dumps((entry, [], True, False, 0), 5)
-        client.write(("jobs", "actors.report_attempt", (name, "old", 1, [], b"", outcome)))
+        report = name, "old", 1, [], b"", outcome
+        client.write(("jobs", "actors.report_attempt", report)).result(SOON_S)
 
     monkeypatch.setattr(AttemptProcess, "run", run_as_released)
     run = start(jobs, train, 3)
