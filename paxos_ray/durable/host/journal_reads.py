@@ -44,6 +44,8 @@ class JournalReads:
         # this instead, it could undo the message that has admitted the run during the read.
         run.is_blocked = True
         actor.begin_wait(Wait.JOURNAL)
+        # A note from before the actor was loaded may also add an entry: see `note_attempt`.
+        actor.commit = max(actor.commit, actor.slot.last_stray_note)
         actor.after_commits(partial(self._read_after, actor, run, []))
 
     def read_page(self, actor: Actor, id: str, start: int, then: Callable[[RunPage], None]) -> None:

@@ -43,6 +43,8 @@ def note_attempt(
         actor.commit = batch.number  # so that a replay reads the journal only afterwards
         if actor.run is not None and actor.run.id == attempt.run_id:
             actor.run.noted_bytes += size
+    else:
+        slot.last_stray_note = batch.number
 
 
 def note_misfit(store: StoreClient, actor: Actor, run: ActiveRun, why: str) -> None:

@@ -19,3 +19,10 @@ def test_a_few_schedules_hold_and_have_each_kind_of_start() -> None:
         "older host goes on with an early run",
     ]
     assert [name for name in wanted if not tally.deeds[name]] == []
+
+
+def test_a_replay_waits_for_a_note_that_was_made_while_its_actor_was_not_in_memory() -> None:
+    """In this schedule, the commit of a late result is slow, and its actor is loaded meanwhile."""
+    summary = run_schedule(3840, workload=Workload.STARTS)
+    assert summary.failure is None, summary.detail
+    assert summary.deeds["entry late"] and summary.deeds["late write"]
