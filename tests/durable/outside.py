@@ -3,7 +3,9 @@ import this module when they run."""
 
 from __future__ import annotations
 
+import sys
 import threading
+import traceback
 from collections import defaultdict
 from typing import Any
 from weakref import WeakSet
@@ -37,7 +39,16 @@ def event(name: str) -> threading.Event:
 
 
 def wait(name: str) -> None:
-    assert event(name).wait(LIMIT_S), name
+    assert event(name).wait(LIMIT_S), f"{name} has not happened. The threads:\n{_stacks()}"
+
+
+def _stacks() -> str:
+    threads = {thread.ident: thread for thread in threading.enumerate()}
+    return "\n".join(
+        f"{threads.get(id)}{' (ignored)' if threads.get(id) in _ignored_threads else ''}\n"
+        + "".join(traceback.format_stack(frame, limit=6))
+        for id, frame in sys._current_frames().items()
+    )
 
 
 def hold(name: str) -> None:
