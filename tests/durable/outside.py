@@ -8,17 +8,22 @@ import threading
 import traceback
 from collections import defaultdict
 from typing import Any
-from weakref import WeakSet
 
 LIMIT_S = 60.0
 
-_ignored_threads: WeakSet[threading.Thread] = WeakSet()  # those of earlier tests' hosts
+
+def _is_ignored(thread: threading.Thread | None) -> bool:
+    """Whether a thread belongs to the host of an earlier test.
+
+    The mark is on the thread, because no variable here may refer to threads. A host reads all that
+    an imported function refers to, and through a thread it would read earlier tests' islands."""
+    return getattr(thread, "is_of_earlier_test", False)
 
 
 class _Notes(list):
     def append(self, note: Any) -> None:
         with _lock:
-            if threading.current_thread() not in _ignored_threads:
+            if not _is_ignored(threading.current_thread()):
                 super().append(note)
 
 
@@ -31,7 +36,7 @@ _lock = threading.RLock()
 
 def event(name: str) -> threading.Event:
     with _lock:
-        if threading.current_thread() in _ignored_threads:
+        if _is_ignored(threading.current_thread()):
             unshared = threading.Event()
             unshared.set()
             return unshared
@@ -45,7 +50,7 @@ def wait(name: str) -> None:
 def _stacks() -> str:
     threads = {thread.ident: thread for thread in threading.enumerate()}
     return "\n".join(
-        f"{threads.get(id)}{' (ignored)' if threads.get(id) in _ignored_threads else ''}\n"
+        f"{threads.get(id)}{' (ignored)' if _is_ignored(threads.get(id)) else ''}\n"
         + "".join(traceback.format_stack(frame, limit=6))
         for id, frame in sys._current_frames().items()
     )
@@ -81,5 +86,5 @@ def end_test() -> None:
     with _lock:
         for thread in threading.enumerate():
             if _runs_users_code(thread):
-                _ignored_threads.add(thread)
+                thread.is_of_earlier_test = True
         reset()

@@ -5,6 +5,7 @@ import threading
 import pytest
 
 from paxos_ray import step, testing, workflow
+from paxos_ray.machines.pickling.structural_digest import examine_class
 from tests.durable import outside
 from tests.support.soon import until
 
@@ -34,3 +35,17 @@ def test_a_step_that_outlasts_its_test_leaves_no_note(is_detached):
     outside.end_test()
     until(has_noted.is_set)
     assert outside.notes == []
+
+
+def test_a_host_does_not_read_the_islands_of_earlier_tests():
+    class Marker:
+        pass
+
+    ended = threading.Event()
+    thread = threading.Thread(target=lambda _: ended.wait(), args=(Marker,), name="paxos_ray turn")
+    thread.start()
+    try:
+        outside.end_test()
+        assert Marker not in examine_class(outside.hold)[1]
+    finally:
+        ended.set()
