@@ -48,7 +48,7 @@ class GivenOptions(NamedTuple):
     compare_by: str | None = None
     create: bool | None = None
     owner: Owner | None = None
-    """Whose share of the capacity the calls take. Only the HTTP router sets this."""
+    """The owner of the share of capacity that the calls take. Only the HTTP router sets this."""
 
     @property
     def is_unordered(self) -> bool:
