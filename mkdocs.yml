@@ -72,6 +72,7 @@ nav:
       - Examples: repository/examples/files.md
   - Guides:
       - embedded.md
+      - fastapi.md
       - actors.md
       - collections.md
       - workflows.md

@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
@@ -17,21 +18,67 @@ from tests.support.lean_node import LEAN_PYTHON
 from tests.support.logged_errors import python_path
 
 README = (ROOT / "README.md").read_text()
-PROGRAMS = programs("README.md")
+
+
+def blocks(language: str) -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+
+
+ORDER, COUNTER = programs("README.md")
+EMBEDDED, ON_RAY = blocks("console")
 COMMANDS = (
     "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/paxos-ray demo",
     "python3 -m venv .venv && .venv/bin/pip install '.[test]' && .venv/bin/pytest",
 )
 
 
+def follow_transcript(transcript: str, python: list[str], folder: Path) -> list[str]:
+    """Run the commands of a transcript. Returns the lines that they print, with the shell's word
+    for a process that was killed."""
+    lines = []
+    for arguments in re.findall(r"^\$ \.venv/bin/python (.*)$", transcript, re.MULTILINE):
+        ran = subprocess.run(
+            [*python, *arguments.split()], cwd=folder, capture_output=True, text=True, timeout=180
+        )
+        assert ran.returncode in (0, -signal.SIGKILL), ran.stderr
+        lines += ran.stdout.splitlines() + ["Killed"] * bool(ran.returncode)
+    return lines
+
+
+def shown_in(transcript: str) -> list[str]:
+    return [line for line in transcript.splitlines() if not line.startswith("$ ")]
+
+
+def test_the_first_program_goes_on_after_it_was_killed(tmp_path: Path) -> None:
+    (tmp_path / "order.py").write_text(ORDER)
+    printed = follow_transcript(EMBEDDED, [sys.executable, "-W", "error"], tmp_path)
+    assert "Killed" in printed
+    assert printed == shown_in(EMBEDDED)
+
+
+@pytest.mark.slow
+@pytest.mark.ray
+def test_the_changed_program_survives_its_leader_on_ray(tmp_path: Path) -> None:
+    (tmp_path / "order.py").write_text(ORDER)
+    follow_transcript(EMBEDDED, [sys.executable], tmp_path)
+    (change,) = blocks("diff")
+    (removed,) = re.findall(r"^-(.*)$", change, re.MULTILINE)
+    added = "\n".join(re.findall(r"^\+(.*)$", change, re.MULTILINE))
+    assert removed in ORDER
+    assert 'ray.init("local")' in added, "on a cluster, the process ids are those of other machines"
+    (tmp_path / "order.py").write_text(ORDER.replace(removed, added))
+    printed = follow_transcript(ON_RAY, LEAN_PYTHON, tmp_path)
+    assert "Killed" not in printed
+    for line in shown_in(ON_RAY):  # Ray prints its own lines from another thread
+        assert any(line in each for each in printed), printed
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
-@pytest.mark.parametrize("program", PROGRAMS, ids=range(1, len(PROGRAMS) + 1))
-def test_each_program_prints_what_its_comments_say(program: str, tmp_path: Path) -> None:
-    """Run the program in a separate process. Unless it asks for a Ray of its own, it uses the one
-    that the tests share."""
+def test_the_counter_prints_what_its_comments_say(tmp_path: Path) -> None:
+    """Run the program in a separate process, on the Ray that the tests share."""
     path = tmp_path / "program.py"
-    path.write_text(program)
+    path.write_text(COUNTER)
     address = ray.get_runtime_context().gcs_address
     ran = subprocess.run(
         [*LEAN_PYTHON, path],
@@ -42,15 +89,8 @@ def test_each_program_prints_what_its_comments_say(program: str, tmp_path: Path)
         timeout=180,
     )
     assert ran.returncode == 0, ran.stderr
-    assert "  # " in program
-    assert not_printed(program, ran.stdout) == [], ran.stdout
-
-
-def test_the_first_program_kills_an_actor_in_fifteen_lines() -> None:
-    (first, *_) = PROGRAMS
-    assert len([line for line in first.splitlines() if line.strip()]) <= 15
-    assert re.search(rf"^os\.kill\(.*, {signal.SIGKILL:d}\)", first, re.MULTILINE)
-    assert 'ray.init("local")' in first, "on a cluster, the process ids are those of other machines"
+    assert "  # " in COUNTER
+    assert not_printed(COUNTER, ran.stdout) == [], ran.stdout
 
 
 def test_the_commands_that_deploy_are_those_of_the_tutorial() -> None:
@@ -70,9 +110,8 @@ def test_each_figure_is_one_of_the_measured_ones(figure: str) -> None:
     assert re.search(rf"\b{re.escape(figure)}", (ROOT / "docs" / "performance.md").read_text())
 
 
-@pytest.mark.parametrize("overview", ["README.md", "docs/index.md"])
-def test_every_page_is_listed(overview: str) -> None:
-    linked = re.findall(r"\]\((?:docs/)?([\w-]+\.md)\)", (ROOT / overview).read_text())
+def test_every_page_is_listed_in_the_index() -> None:
+    linked = re.findall(r"\]\(([\w-]+\.md)\)", (ROOT / "docs" / "index.md").read_text())
     assert {page.name for page in (ROOT / "docs").glob("*.md")} - {"index.md", *linked} == set()
 
 

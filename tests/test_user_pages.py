@@ -84,24 +84,33 @@ def test_examples_on_an_island(page: str, shop: Island, capsys: pytest.CaptureFi
         shop.retire(name)
 
 
-def test_the_first_page(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with paxos_ray.testing.island() as island:
-        monkeypatch.setattr(ray, "init", lambda: None)
-        monkeypatch.setattr(paxos_ray, "launch", lambda name, citizens: island)
-        run("index", {"__name__": "page"}, capsys)
+def run_alone(program: str, folder: Path) -> str:
+    """The output of a program that runs in a process of its own, and must cause no warning."""
+    command = [sys.executable, "-W", "error", "-c", program]
+    return subprocess.check_output(command, cwd=folder, text=True, timeout=120)
+
+
+def test_the_first_page(tmp_path: Path) -> None:
+    (program,) = programs("docs/index.md")
+    assert not_printed(program, run_alone(program, tmp_path)) == []
+
+
+def test_getting_started_keeps_its_state_for_the_next_start(tmp_path: Path) -> None:
+    program = "\n".join(programs("docs/getting-started.md"))
+    assert not_printed(program, run_alone(program, tmp_path)) == []
+    assert "['rope', 'sail', 'rope', 'sail']" in run_alone(program, tmp_path)
 
 
 @pytest.mark.slow
-def test_getting_started(
+def test_getting_started_on_ray(
     shop: Island, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Runs after the other pages, because this one shuts the island down. `ray.init` and `launch`
-    are replaced, since Ray and the island are already running. The programs of README test both."""
-    monkeypatch.setattr(ray, "init", lambda: None)
-    monkeypatch.setattr(paxos_ray, "launch", lambda name, citizens: shop)
-    run("getting-started", {"__name__": "page"}, capsys)
+    """Runs after the other pages, and frees the island's name for the next tests."""
+    monkeypatch.setattr(paxos_ray, "embed", lambda name, storage: shop)
+    try:
+        run("getting-started", {"__name__": "page"}, capsys)
+    finally:
+        shop.shutdown()
 
 
 @pytest.mark.slow
@@ -126,9 +135,7 @@ def test_the_guide_to_embedded_islands(tmp_path: Path) -> None:
     first, *others = programs("docs/embedded.md")
     code = first.partition("island = ")[0]
     for program in (first, "\n".join([code, *others])):
-        command = [sys.executable, "-W", "error", "-c", program]
-        printed = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=120)
-        assert not_printed(program, printed) == []
+        assert not_printed(program, run_alone(program, tmp_path)) == []
 
 
 @pytest.mark.slow
