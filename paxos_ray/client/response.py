@@ -46,6 +46,10 @@ class Response(Generic[T], metaclass=_WithAdvice):
 
     The call continues even if nothing waits for it. A response is not a `ray.ObjectRef` and cannot
     be pickled: pass the result instead.
+
+    A daemon thread that is still waiting when the program ends, here or in any other call or watch,
+    ends silently with `SystemExit`. After `Island.shutdown` or `ray.shutdown`, its call raises an
+    error instead.
     """
 
     __slots__ = (

@@ -89,6 +89,10 @@ class IslandObjects:
         `bootstrap` are raised here, too, and no object is created then. Warns with
         `NotDeterministic` if a method uses a clock, random numbers or a remote call.
 
+        The fields, types and validators of a pydantic model count as code, but other annotations do
+        not. An unchanged class can count as changed after an upgrade of pydantic or attrs, or if
+        one of its constants is a list or a dict that was built from a set, whose order varies.
+
         Objects that one process has deployed share their class on each citizen, which saves memory.
         An object gets its own copy if a method could change the class unnoticed: if the constants
         are very large or include caches, iterators, arrays or a `Random`, or if the code uses
@@ -141,6 +145,15 @@ class IslandObjects:
           run the same code.
         - `migrate` cannot set a field in a `NamedTuple`, in a key of a dict, or in the arguments of
           a timer. In the first two cases, rename the class and let `migrate` replace the instances.
+        - If one field is removed and another is added in a class with slots, a `NamedTuple` or a
+          pydantic model, `migrate` must set the new field even if it has a default. Or make the
+          change in two upgrades.
+        - A stored member of an enum may only be removed if a new member has its value, and that
+          value is not an integer.
+        - A change is refused if it would make two keys of a dict, or two members of a set, equal.
+        - A class with its own `__setstate__` gets the state as it was pickled.
+        - A class that has moved to another module, or to or from `__main__`, is found by its name,
+          which must be unambiguous.
         - A change in a class that is used only in arguments does not count as new code. That class
           is updated together with `cls`, if the module of `cls` defines or imports it.
         - If code has only moved, `upgrade` and `deploy` record its new modules without calling

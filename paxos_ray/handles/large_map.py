@@ -44,8 +44,8 @@ class LargeMap:
 
     Only the keys are in the log. Each voter has a copy of each value: in Ray's object store, or, if
     the island is stored, in files. So values outlive the program that put them, and the loss of
-    fewer than half of the voters. Equal values are stored once. A value is deleted soon after its
-    last key.
+    fewer than half of the voters. Equal values are stored once. A value is deleted when no key has
+    referred to it for a minute.
 
     All methods wait, at most `timeout_s` seconds. In a coroutine, use `await
     asyncio.to_thread(models.get, "v7")`. They raise `TimedOut`, `NoQuorum`, `IslandShutDown` and
@@ -55,7 +55,8 @@ class LargeMap:
     Large arrays are not copied on their way into and out of a pickle. The voters verify their
     copies at each read, after each start, and daily. New citizens get their copies from the others,
     which `Island.status` shows. A citizen that leaves as planned waits for that, except for values
-    that are lost."""
+    that are lost. A damaged or lost copy is replaced from another voter. If there is none, the
+    status and the coordinator's log name the affected keys."""
 
     idempotency_key: IdempotencyKey | None = None
     """The key of the current call, see `takes_key`."""
@@ -87,7 +88,11 @@ class LargeMap:
 
         When this returns, more than half of the voters have the value. Do not change it meanwhile.
         Raises `InvalidArguments` if it cannot be pickled, and `StorageError` if too few voters
-        have room for it."""
+        have room for it.
+
+        On Ray, the voters fetch the value from this process, so they must be able to reach the
+        address that Ray knows for it. If they cannot, this logs a warning, and keeps trying until
+        its `timeout_s`."""
         deadline = CallDeadline(f"putting {key!r}", limit_of(timeout_s))
         if ttl_ms is not None:  # before the value is sent
             ttl_ms = Map.machine.changes["put"].duration("ttl_ms", ttl_ms)

@@ -95,12 +95,25 @@ def replicated(
     A method must not catch `RecursionError`: if it runs out of stack, it is called again with a
     larger stack. Methods named `call` or `watch` are reached through `Handle.call`.
 
-    Up to 64 KiB of pickled state, a citizen copies the object after each call. Up to 1 MiB, it
-    makes copies less often: to undo a call, it restores the last copy, and repeats the calls since
-    then. For a larger object, it returns to a paused copy of the object's process, and repeats up
-    to 50 ms of calls. So above 64 KiB, two mistakes are found only later. A state that cannot be
-    pickled is reported in the citizen's log, and a query that writes is found when the replicas are
-    compared.
+    Besides `bootstrap`, `session_ended`, `snapshot` and `join`, the class can have these hooks,
+    which all citizens call at the same position of the log:
+
+    - `due()` returns a log time in ms, at which the island calls `tick()`; or None for no call. A
+      `tick` that has failed is not repeated before the object's next call.
+    - `arrive(id)` is called when a citizen is added, `acclimated(id)` when it has received the
+      state, and `depart(id)` when it is removed.
+    - `government(number, leader)` is called when a new government begins.
+
+    Up to 64 KiB of pickled state, a citizen copies the object after each call. Above that, it makes
+    copies less often: to undo a call, it restores the last copy, and repeats the calls since then.
+    So two mistakes are then found only later. A state that cannot be pickled is reported in the
+    citizen's log, and a query that writes is found when the replicas are compared, which an
+    embedded island never does.
+
+    On Ray, an object above 1 MiB moves to a process of its own. To undo a call, the citizen returns
+    to a paused copy of that process, and repeats up to 50 ms of calls. Allow about 80 MB of memory
+    for the process itself, and up to twice the object's size while the object is copied, compared,
+    or read or changed as a whole.
 
     The output of an object process appears in the citizen's output, although `os.getpid()` differs.
     The citizen stays responsive while a method runs there. A query that takes more than 20 ms, or
