@@ -72,7 +72,9 @@ class PaxosDurability(OverridableDurability):
       it off for a provider that cannot stream, or for an agent whose text followers should not see.
       If a check can reject or change the answer, followers get only the accepted one, in one piece.
       With `"early"` they get the text at once, and a reset if the check does not leave it as it is.
-    - `stream_json`: whether followers also get a structured output, in parts of its JSON.
+    - `stream_json`: whether followers also get a structured output, in parts of its JSON. Unless a
+      check holds them back, they come before the output's type is validated. If that rejects or
+      changes the value, even by filling in a default, they are reset.
     - `approvals`: whether to wait for an `Approval` of each call that needs one, unless a handler
       of the agent has decided it. Turn it off to get `DeferredToolRequests` as the result instead.
     - `approval_timeout_s`: calls are denied after this time without an answer. By default the run
@@ -84,6 +86,10 @@ class PaxosDurability(OverridableDurability):
     `RaiseContentFilterError`, or a hook of yours that gets the answer: one after or around the run,
     a node or a model request, or any hook before, after or around the output. An agent that
     runs within the output function or validator of another counts as checked, too.
+
+    If a call needs an approval, its `tool_start` is emitted after that. A call that is denied has
+    only a `tool_end`. Within the method, `run_stream` and event handlers get each response only
+    when it is complete.
 
     A replay recognizes a step by the agent's name, the user's prompt, the kind of the
     request, and for a tool by its name, its toolset and the id of the call.
@@ -103,7 +109,16 @@ class PaxosDurability(OverridableDurability):
     agent's `max_concurrency` is refused, too.
 
     The resume token of `wait_for_external_event` and `HandleDeferredToolCalls` is the name of a
-    signal. Send the answer as its value, in the JSON form."""
+    signal. Send the answer as its value, in the JSON form.
+
+    If a tool runs another agent, `usage=ctx.usage` works whether or not that has its own steps.
+
+    A pinned run uses the installed Pydantic AI. The library keeps one list of your `CustomEvent`
+    classes in each process, so for pinned runs, define them in a module that `Source` shares.
+
+    On a test island, messages, timers and `Run.retry` take the `agent.override` under which the
+    test has last called the island. An override reaches no earlier version of the agent's code. An
+    embedded island ignores it, with a warning."""
 
     engine_spec = engine.DurabilityEngineSpec(
         engine_name="paxos_ray",

@@ -513,6 +513,14 @@ class ActorHandle(ClassHandle[T]):
     exception of more than 4 MiB also arrives as `OperationFailed`, with its text. After
     `OutcomeUnknown`, the call is applied once or not at all, possibly after later calls.
 
+    The calls, messages and starts from one program to one actor keep their order, also across
+    threads, and also if a call has timed out. A message or a start never runs without the calls
+    before it, even if their program has ended.
+
+    On a full island, a call that would enlarge its actor raises `IslandFull`, and such a message
+    waits. If a method runs again after an error or a crash, and changes something by a call without
+    an idempotency key, its host logs a warning.
+
     `send` raises `UnknownMethod` or `InvalidArguments` if the deployed code could not handle the
     message. The sender cannot check this while hosts get new code, before the group is deployed, if
     the method's decorator takes any arguments, or if the sender is a replicated class. Such a

@@ -59,7 +59,12 @@ def hosted(*, around: Hook | None = None, shared_loop: bool | None = None) -> Ca
     one that blocks delays all others. So a plain call of a durable actor raises `NestedCall` in
     that loop: await its `remote` instead. A task goes on after its method has returned, unless it
     has the actor in a variable. With `shared_loop=False`, each turn has a loop of its own, as it
-    has by default.
+    has by default. A deployment from source with public `async` methods warns until you choose.
+
+    With a loop for each turn, keep a client in a `transient` attribute: the actor then keeps its
+    loop from one turn to the next. If a client or a lock is used in another loop than its own, the
+    call raises `RuntimeError`. A message is then dead at once, since its request may have been
+    sent.
 
     Raises `InvalidClass`.
 

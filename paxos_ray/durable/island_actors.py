@@ -163,7 +163,8 @@ class IslandActors(IslandObjects):
         After an outage of its host, no actor is deleted for as long as that has lasted, but at most
         for `keep_idle_actors_s`.
         Neither that time nor `keep_failed_runs_s` passes while the island is down, but failed runs
-        do age while it is held.
+        do age while it is held. Hosts record the uses in the log, so with `keep_idle_actors_s`, an
+        actor's first query in a while takes as long as a write.
 
         After a change of Python's minor version, the states are kept, but no host of a pickled
         class starts until you pass it again, with the migrations that actors still need.
@@ -177,6 +178,16 @@ class IslandActors(IslandObjects):
         If only the constants or functions that a known migration uses have changed, its stored
         version stays, with a warning. A migration that is added without new code also runs for the
         actors that this code has created, with a warning.
+
+        Some queries cannot store a migration, such as those beside an open run. They share one
+        migrated copy in the host's memory. The migration runs again if the run changes the actor,
+        or if the host drops that copy. A host makes its first such copies twice, and warns if they
+        differ.
+
+        Hosts report a call that changes a class attribute or a default argument; from source, only
+        those of the actor's own class. Hosts that run a pickled class also warn if a global list,
+        dict or set changes, or a global variable is assigned. One that begins as None or `{}`
+        counts as a cache.
 
         `downgrade` brings back any known code, older or newer. The migrations which that code did
         not have are withdrawn, and each state remembers the migrations that it has had. Code that

@@ -31,6 +31,17 @@ class Source:
     If the application uses `importlib.metadata`, the metadata and entry points of its installed
     distribution are deployed, too, as `NAME.dist-info`. A new version number is then new code.
 
+    The Ray tasks and Ray actors that a method or a step starts get its version of the files, also
+    in a pinned run, and any copy on their node is ignored. Their results and exceptions have the
+    classes of that version. Each version has its own workers, so the first tasks after a release
+    wait for new ones. Your `runtime_env` and its setup hook still apply, but an environment with
+    its own Python must have `paxos_ray`. The child processes of a task or a detached step have the
+    same version, and so has a command such as `python -m shop.tool`.
+
+    On a test island, the tasks of the current version are plain Ray tasks, so Ray's workers must be
+    able to import your modules. Those of an earlier version get its files, if you have called
+    `ray.init` before the deployment.
+
     - `include`: further packages or modules by name, such as those that only strings refer to; or
       further files and folders, such as `"configs/*.yaml"`.
     - `exclude`: files and folders to leave out, even if they are included. A pattern without a

@@ -158,7 +158,11 @@ class StepContext(StepCalls):
 
         Save a checkpoint when you see this. If that has changed and another node has room, the
         process ends in the call of `checkpoint`. Otherwise it ends at the deadline. Either way no
-        `finally` block runs, and the step continues elsewhere without using up an attempt."""
+        `finally` block runs, and the step continues elsewhere without using up an attempt.
+
+        Only then does the step ask the autoscaler for a node. A drain without a deadline does not
+        end a step that saves no checkpoint, or for which no other node has room. The run's history
+        lists a drained attempt as `lost`, but it does not count as a death."""
         drain_ms = self._attempt.drain_ms
         if drain_ms is None:
             return None
