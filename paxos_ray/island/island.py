@@ -177,6 +177,9 @@ class Island(IslandActors):
         leader. This call ends `autoscale`. `progress` says whether to show progress on stderr, by
         default if that is a terminal.
 
+        A stored island grows only onto nodes whose disks have room for its state. That check leaves
+        out large values, and states of less than about 50 MB.
+
         Raises `TimedOut` after `timeout_s` seconds: the island then continues to scale. That time
         begins anew whenever a copy of the state advances. Raises `Superseded` if another target
         size was set meanwhile; `InvalidArgument`, `NotEnoughCitizens`, `ClusterTooSmall`,
@@ -312,14 +315,19 @@ class Island(IslandActors):
         that was acknowledged before this call.
 
         `target` is a path on this machine, or a URL such as `s3://bucket/shop.backup`, which needs
-        `pip install 'paxos-ray[archive]'` and the package that fsspec uses for it. An existing file
-        is replaced once the new one is complete. If `target` is a folder (it exists or ends with
-        `/`), the file is named after the island and the time.
+        `pip install fsspec` and the package that fsspec uses for it. An existing file is replaced
+        once the new one is complete. If `target` is a folder (it exists or ends with `/`), the file
+        is named after the island and the time.
 
         A backup for a URL is first written to `TMPDIR`. `target` cannot be a pipe or a device. A
         citizen other than the leader supplies the state, in pieces that pass through Ray's object
         store, and needs extra memory for the values that change meanwhile. An embedded island
         needs no Ray for that.
+
+        A backup of a state on disk shows the moment of its end, and goes on if its citizen is
+        restarted meanwhile. If that citizen's file has lost rows, the backup logs a warning, and
+        begins again with another citizen. If all have, it raises `StorageError`. This check needs
+        room for the keys in `TMPDIR`, and is left out with a warning if there is none.
 
         The values of large maps go into a folder beside the file, or beside the target of a
         symbolic link. Its name is that of the file with `.values` added. It has every value that

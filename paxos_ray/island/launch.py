@@ -76,13 +76,19 @@ def launch(
     ```
 
     - `parliament_size`: how many citizens vote, at most. An odd number.
-    - `parliament_floor`: the parliament never shrinks below this. An odd number.
+    - `parliament_floor`: the parliament never shrinks below this. An odd number. Above it, a silent
+      voter is removed within seconds. At it, a stored island waits 5 s before it starts a
+      replacement, and another second for each 30 MB of a citizen's files, up to ten minutes. A
+      voter that returns before its replacement has the state keeps its seat. With more than 1 GiB
+      of files and `storage_sync`, that also holds after a reboot of its node.
     - `num_cpus`: the CPUs that each citizen reserves in Ray. By default it reserves none, so that
       it can be replaced on a full cluster, and only avoids nodes that have no CPUs.
     - `label_selector`: the nodes on which the island may run, in Ray's syntax, such as
       `{"pool": "island"}` or `{"ray.io/market-type": "!spot"}`. It applies to the citizens, the
       coordinator and its deputy, and to hosts whose `ray_options` name no resources, but never to
-      steps. By default all nodes, of which those without accelerators that are not spot come first.
+      Ray tasks or detached steps. By default all nodes, of which those without accelerators that
+      are not spot come first. New citizens get a majority on spot nodes only if all workers are
+      spot. A selector that accepts only spot nodes turns off the alarm about them.
     - `record`: a directory. Each citizen records all its input and output in a file below it, on
       its own node, for `paxos_ray.simulation.replay`.
     - `limits`: the memory limits of each process.
@@ -100,24 +106,28 @@ def launch(
       connections, which is several times as fast as through Ray. Where there is no connection, they
       use Ray.
     - `ports`: the first and last port that these connections may use, for firewalls. Each citizen
-      needs one on its node, and so does the coordinator. By default any free port.
+      and each host needs one on its node, and so do the coordinator and its deputy. By default any
+      free port.
     - `storage`: a directory, on local disks of the nodes. The island is stored there, and survives
       the end of all its processes and of the cluster: an acknowledged write is on the disks of a
       majority. If an island of this name is stored there, it resumes from its files, with the size
       and the options given now. `citizens` must then be at least `parliament_floor`, or the number
       of its voters if it had fewer. That includes an island of `embed`, once its program has ended,
       if its folder is on a node. If it is only on this machine, this raises `StorageError`.
+      Nodes that can hold no citizen, such as a head without CPUs, do not need the directory.
     - `storage_sync`: with False, a write is acknowledged before it is on the disks. It then
       survives the end of all processes, but perhaps not a loss of power. Only then can `storage` be
       in memory (tmpfs).
     - `storage_shared`: allows a file server, such as by NFS or FUSE, that several nodes share. It
       must support locks, and keep what was synced. Without this option, `SharedDisk` warns if two
       nodes share one, and the directory is refused if more than half of the nodes do.
-    - `archive`: the path or the URL of a folder, which needs `pip install 'paxos-ray[archive]'`.
-      The island's log and state are written there continuously, so that `restore` can bring back
-      any moment, also on another cluster.
+    - `archive`: a folder that all nodes share, or a URL in an object store such as S3. The island's
+      log and state are written there continuously, so that `restore` can bring back any moment,
+      also on another cluster. A URL needs `pip install fsspec`, and the package that fsspec uses
+      for it. Each copy of the state then passes through `TMPDIR` on a citizen's node.
     - `keep`: how long each moment stays in the archive, such as `timedelta(days=30)`. A bare number
-      means seconds, and warns with `ShortRetention` if it is less than a day.
+      means seconds, and warns with `ShortRetention` if it is less than a day. Older moments are
+      deleted every ten minutes.
     - `from_backup`: the path or the URL of a backup, or of an archive: the new island begins with
       its state. See `restore`.
     - `at`: the moment of that archive to bring back.
@@ -242,9 +252,10 @@ def restore(
     that was held is held in any case.
 
     `options` are the other arguments of `launch`. With the same archive as `archive`, the new
-    island continues it. The secret must be that of the island that was backed up. Its objects and
-    log time carry over; its locks are released when the sessions of their holders expire. New
-    positions of the log are higher than the old ones, so watches and streams can continue.
+    island continues it, and an original that still runs stops archiving within ten seconds. The
+    secret must be that of the island that was backed up. Its objects, quota and log time carry
+    over; its locks are released when the sessions of their holders expire. New positions of the log
+    are higher than the old ones, so watches and streams can continue.
 
     It is a new island: handles of the old one do not work, and an island of this name must not run
     or be stored in the directory `storage`. Handles in the states of durable actors refer to the
@@ -253,6 +264,11 @@ def restore(
 
     Every step of a workflow that has finished since the backup runs again. It keeps its `call_id`
     only if its run had begun before the backup, and was not still queued.
+
+    A backup of a state on disk is read twice, first to check it. Without `storage`, all of it must
+    fit into memory. If the disk or the memory of the first citizen is too small for such a state,
+    this raises `StorageError`, and leaves nothing behind. If the disks have no room for the other
+    citizens, the error is `ClusterTooSmall`.
 
     Warns with `ValuesMissing` if the folder of a backup's large values, or a file in it, is
     missing. The keys stay, but reading them raises `ValueLost`. To refuse such a restore, first

@@ -172,7 +172,8 @@ class IslandStatus:
     - `health`: `down` if writes wait: the leader or half of the voters do not answer, a method of a
       replicated class does not return, the disks are full, or no waiting write has been committed
       for 8 s. `degraded` if a citizen does not answer, citizens or hosts are fewer than wanted, a
-      large value is lost, or there is an alarm other than that of failed runs. Otherwise `healthy`.
+      large value is lost, or there is an alarm other than those of failed runs, a distant citizen
+      and an unusable file. Otherwise `healthy`.
       An embedded island is healthy also while a group has no hosts yet; `underway` names it.
     - `health_reason`: the most important reason, in a sentence.
     - `events`: the last few of `Island.events`.
@@ -237,7 +238,8 @@ class IslandStatus:
     There is an alarm about the island if:
 
     - A citizen is much slower than the others, because of its disk, its processor or its network.
-    - Its state has reached 80 % of the quota.
+    - A citizen could not start again from its file. The alarm lasts an hour.
+    - The state has reached 80 % of the quota.
     - A node or its container has less memory left than the citizens use there. After you delete
       data, a citizen's process may keep the freed memory until `Island.renew` replaces it.
     - The disk of a citizen is nearly full. Less than a fifth of it is free, and also less than the
