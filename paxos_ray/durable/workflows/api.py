@@ -75,6 +75,11 @@ def workflow(
     cancelled run has not failed. The handler may be private, or a workflow. In it, `retry` and
     `delete` of the actor's runs take effect with the commit, as messages do.
 
+    A handler that raises is tried again like any message, and is dead in the end. On a full island,
+    one that adds data waits for room. A handler that is a workflow is a run of its own, and only
+    such a handler inherits the tenant and the priority. Since the failed run was admitted already,
+    the handler begins beyond `max_runs`, and uses none of its rate. The retry waits its turn.
+
     A pinned run's own code handles its failure, so that the run can still be retried with that
     code. A handler that is a workflow is pinned to it, too. The current code handles the failure
     instead if it has changed the actor meanwhile, or if the run's code cannot be loaded. If it then
@@ -90,6 +95,17 @@ def workflow(
     has changed, or if it cannot load what a step has got from newer code. A signal that it cannot
     load becomes a dead message. Its timers and messages are for the current code.
 
+    Only a deployment from source keeps the files of a version. With a pickled class, the run pauses
+    as soon as an imported file changes on the node of its host or of a detached step, even before a
+    deployment. A Ray task or actor that has begun is not checked. Tracebacks of earlier pickled
+    code have its version and line numbers, but no source lines.
+
+    Values pass between versions by the names of their classes and fields. Each version gets
+    results, errors and signals with its own classes, except in a thread that lacks the step's
+    context. You can add a field with a default. If you rename one, the call or the step that gets
+    the value fails, and the run cannot be moved. A class without pinned workflows loads the answer
+    to a call as it would load a stored state.
+
     In the method itself, calling a handle raises `NestedCall`, and so does awaiting a socket, a
     thread or a Ray reference. Iterate over a set in `sorted` order, unless all its members are
     from `create_task`, `create_future`, `gather` or `shield`.
@@ -97,6 +113,10 @@ def workflow(
     The run fails if its tasks switch 5 million times without a step, a timer or a signal, as in a
     loop around `asyncio.sleep(0)`. It fails much sooner if a task keeps ignoring cancellations, as
     when it goes on waiting in a cancelled scope of anyio.
+
+    A host watches its first five runs of each workflow, and warns if the method uses the network,
+    or starts a process or a Ray task. It also warns if one of the first steps changes a value of
+    the method, or if a run starts itself under its own id, which has no effect.
 
     Sleeps follow the wall clock, so they also count the time in which the island is down. New code
     can lengthen a sleep that has already begun. A deployment wakes no run, so a shorter sleep takes
@@ -175,6 +195,17 @@ class StepCaller:
     that differ from their defaults. So it can gain a field with a default, but changing a default
     can pause a run. A default factory must be the class of an empty container or of such a record.
     In runs that release 0.9.0 has begun, all fields count, and arrays count only by their type.
+
+    If a class in a run's arguments, results or signals gains one field and loses another, that may
+    be a rename, which would lose the stored value. So an open run pauses, a queued run fails before
+    it begins, and a signal that the run has not got yet becomes a dead message.
+
+    A stored row of SQLModel, SQLAlchemy or Django stays usable if its model loses a column. A new
+    column gets its constant default, or None if it is only nullable, whatever the database has.
+    But a new field of SQLModel or of a dataclass needs a constant default, or the run does not fit.
+    Any other new column without a default has no value, and neither has any new column of a saved
+    Django row. A step reads such a column from the database, with SQLAlchemy after
+    `session.add(row)`. The method fails if it reads it, so `check_runs` and the hosts warn of it.
 
     After a migration, an open run is replayed on the migrated state. So a migration must not change
     the arguments of a recorded step, such as from euros to cents, unless that step has a key.

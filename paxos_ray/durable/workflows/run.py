@@ -309,7 +309,8 @@ class Run(Identified, Generic[R]):
         A run that is not pinned takes the current code. With `keep_version=True`, a pinned run
         keeps its own, and so do the pinned children that it retries. That is the default in a
         method or a step. Otherwise they take the current code if that fits, and this logs why not.
-        A run that keeps its code fails again if newer code has changed its actor meanwhile.
+        A run that keeps its code fails again if newer code has changed its actor meanwhile. A child
+        keeps its code if anything is deployed on the island between this retry and its own.
 
         It returns the version of the code that the run takes. That is None if a run that may move
         has to wait, as for another run of its actor, or for more than 10 s, and if a paused run is
@@ -329,7 +330,14 @@ class Run(Identified, Generic[R]):
 
         A child that has failed before the retry is retried, too, when a step then waits for it. But
         if a step has caught the child's error, or has made further calls after it, it gets that
-        error again. So does a Ray task that waits for the child. Then retry the child first.
+        error again. So does a Ray task that waits for the child. Then retry the child first. The
+        same goes for a child that a step waits for by polling, or in a pool of threads.
+
+        A parent has got a child's error once one of its steps has called the child, has waited for
+        its result, or has read its status or its history. From then on, neither a handler nor
+        `paxos-ray runs retry` with a filter retries that child, and it raises no alarm. Handlers
+        and filters also skip the descendants of such a child or of a cancelled run, and the runs
+        that a run had started before an undo. These do raise the alarm.
 
         An `asyncio.timeout` that has expired stays expired. The other timers of a failed run stand
         still until the retry, and its signals are kept. It first waits for the attempts that
