@@ -98,7 +98,17 @@ class ActorTimer:
 @dataclass(frozen=True, slots=True)
 class WaitingMessage:
     """A message that its actor has yet to handle, and how many `attempts` at it have failed. While
-    it waits for its `next_attempt`, it has the last `error`. `drop_waiting` takes its `id`."""
+    it waits for its `next_attempt`, it has the last `error`. `drop_waiting` takes its `id`.
+
+    If a program sends a message or starts a run while its earlier calls to that actor are
+    unanswered, it waits 50 ms for them. It then stores each of these calls, and their end, as a
+    message with the `method` `<barrier>`. Do not drop those, or later messages can overtake the
+    calls. If the program was killed, or the island restored, the actor waits there until the
+    program's session expires, by default after a minute.
+
+    Calls are not stored if they would fill more than half of the group's room for messages, have
+    large arguments, or lose their host just then. If they are then lost, the messages and starts
+    behind them fail with an alarm, even those of other programs."""
 
     method: str
     args: tuple[Any, ...]

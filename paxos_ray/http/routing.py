@@ -63,7 +63,29 @@ def router(
 
     A dependency with `yield` sees the exception with which a request ends. One with
     `scope="function"` ends before a stream or the wait of `wait_s` begins. It stays open while a
-    call waits for its result, so that it sees the error of a slow method, too.
+    call waits for its result, so that it sees the error of a slow method, too. The router warns of
+    one with a longer scope. Use FastAPI 0.121.1 or later: earlier versions lack that option, and
+    some hide a 422 from all dependencies.
+
+    All arguments come from the body, so a parameter with FastAPI's `Depends` or `Header` gets a
+    warning, and an argument in the URL gets 422. `count: int = Field(1, le=99)` works, but a
+    deployment warns of it: a Python caller that leaves out `count` would pass the `Field` itself.
+    As in FastAPI, send a `Decimal` as a string, and expect `null` for NaN and infinity. A body can
+    be 64 levels deep, and a path must be UTF-8.
+
+    Each actor has its own idempotency keys, and each run those of its signals. A repetition is
+    compared by its JSON. White space and the order of fields do not count, and neither do values
+    that your models add, such as a default id. Behind an open run, a repeated call waits like any
+    other. Deleting an actor keeps the stored answers, and erasing it removes them.
+
+    In each server, the calls of one tenant that wait behind runs can take about
+    `Limits.client_bytes` for each group. Beyond that, its further calls of actors with an open run
+    get 429, and have no effect. From twice as much, so do all its calls. These shares shrink as
+    more tenants use theirs, and never hold up signals. Without `tenant`, each actor has a share.
+
+    All tenants share the group's room for messages. Once that is three quarters full, a tenant with
+    eight queued runs can start no more, and a queued run takes no signal above 1 KiB. The texts of
+    `errors` are shown as they are, even if they have the key of an actor.
 
     Raises `InvalidArgument`, `InvalidClass`, `UnknownObject`."""
     errors = dict(errors or {})

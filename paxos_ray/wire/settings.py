@@ -80,7 +80,8 @@ class Limits:
     `alarm` are integers above 0.
 
     - `client_bytes`: unanswered calls of one client process. At the limit, further calls wait or
-      raise `Overloaded`.
+      raise `Overloaded`. Calls that wait behind runs are counted apart, up to four times this limit
+      for each group. Once they exceed the limit, further changes of their actors wait or raise.
     - `coordinator_bytes`: unanswered calls at the coordinator. At the limit it rejects further
       ones, and the clients retry them.
     - `queue_bytes`: proposals that the leader has not committed yet.

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 from urllib.parse import urlsplit
 
 import httpx
@@ -28,7 +28,7 @@ from tests.cli.ui.conftest import chromium as chromium
 from tests.shown import ROOT, programs
 from tests.support.soon import SOON_S, until
 
-MODULE, APPLICATION, _, DATABASE, _, TEST, WEBHOOK = programs("docs/http.md")
+MODULE, APPLICATION, _, _, WEBHOOK = programs("docs/http.md")
 
 # Each word waits for the test, which can so kill in the middle of the answer.
 ANSWER = """
@@ -56,8 +56,8 @@ def blocks(language: str) -> list[str]:
 
 @contextmanager
 def command(island: str, folder: Path, port: int) -> Iterator[int]:
-    """Run the guide's command, yield its port, and kill it."""
-    _, *words = shlex.split(blocks("sh")[0].replace("shop", island))
+    """Run the guide's command on Ray, yield its port, and kill it."""
+    _, *words = shlex.split(blocks("sh")[0].replace("shop", island).replace("--embed state", ""))
     words += ["--method=answer", f"--port={port}", "--storage=state"]
     words += [f"--address={ray.get_runtime_context().gcs_address}"]
     program = [sys.executable, "-m", "paxos_ray.cli", *words]
@@ -172,25 +172,9 @@ def test_the_application(listen: Any) -> None:
     web = listen(names["app"])
     with testing.island("shop") as island:
         orders = island.actors("orders", names["Order"])
-        assert web.get("/17/contents", headers={"X-Key": "wrong"}).status_code == 401
-        web.headers["X-Key"] = "key-of-ann"
         assert web.post("/17/add", json={"article": "rope"}).json() == 1
         assert orders["acme/17"].contents() == ["rope"]
         assert web.post("/17/runs/first/signals/approval", json=True).status_code == 403
-
-
-@pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:Using `httpx` with")  # Starlette now prefers httpx2
-def test_the_test_of_the_application() -> None:
-    names = page(TEST)
-    for _ in range(2):
-        names["test_add"]()
-
-
-@pytest.mark.slow
-def test_the_session_of_a_login_ends_with_the_endpoint() -> None:
-    _, declared = get_args(page(DATABASE)["Database"])
-    assert declared.scope == "function"
 
 
 @pytest.mark.slow

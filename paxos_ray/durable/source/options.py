@@ -48,7 +48,20 @@ class Source:
       slash applies at any depth, such as `"tests"` or `"*.csv"`.
     - `shared`: the names of modules or packages that cannot run twice in a process. Pinned runs use
       their current version, and that of the modules which they import, also in functions. That
-      does not extend to parent packages, nor to modules with the class, workflows or steps.
+      does not extend to parent packages, nor to modules with the class, workflows or steps. If
+      shared code imports one of those, a warning asks you to move what it needs elsewhere.
+
+    A pinned run has its own templates and data files, unless Django or a shared module reads them.
+    A release warns if it changes those, or shared code. Versions share their equal files in the
+    store. The trial of a second import knows the signals of Django, blinker and SQLAlchemy.
+
+    In a host, the `__name__` of an earlier version's module has a prefix. Imports, `logging` and
+    all that the island stores use the ordinary name. But `sys.modules` has the current module under
+    that name, so use `importlib.import_module`. For the same reason, write and read your own
+    pickles of the application's classes in a detached step.
+
+    While an earlier version is imported, its calls of `embed` and `island.actors` only find the
+    island and the group, also on Ray. Keep other calls of actors out of the top of its modules.
 
     Each takes one value or several. Paths are relative to the folder that has the top-level package
     of the class, and `**` stands for any number of folders. Raises `InvalidArgument`.
