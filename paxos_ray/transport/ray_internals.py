@@ -237,7 +237,8 @@ Resources = dict[str, float]
 _GCS_TIMEOUT_S = 30
 
 NOMINAL_RESOURCE = "node:__internal_implicit_resource_paxos_ray"
-"""Every node has one unit of each resource with this prefix, without declaring it."""
+"""Every node has one unit of each resource with this prefix, without declaring it. An actor needs
+some resource, or Ray puts it on a random node."""
 
 
 @uses_private_ray("keep a restarted coordinator off spot nodes", lambda: False)
@@ -338,7 +339,8 @@ async def reserved_by_actors(node: str, resource: str) -> float:
 
 
 def task_options(remote: Any) -> Mapping[str, Any]:
-    """The options of the Ray task of which this is the `remote`; empty for anything else."""
+    """The options of the Ray task of which this is the `remote`; empty for anything else. They
+    name its placement group, in which it would wait for ever if that was removed."""
     code = getattr(remote, "__code__", None)
     if code is None or getattr(remote, "__globals__", {}).get("__name__") != "ray.remote_function":
         return {}
@@ -592,6 +594,7 @@ def share_cloudpickle() -> None:
 
 
 def is_serializing_value() -> bool:
-    """Whether Ray is pickling an argument or an object in this thread, and not a function."""
+    """Whether Ray is pickling an argument or an object in this thread, and not a function. Only an
+    argument may say which step has passed it: Ray pickles a function once for all its tasks."""
     modules = (frame.f_globals.get("__name__") for frame, _ in walk_stack(None))
     return "ray._private.serialization" in modules

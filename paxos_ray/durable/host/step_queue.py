@@ -39,7 +39,9 @@ have reached the island either. So the time for which it has made no progress is
 
 MANY_STEPS: Final = 100
 """A run with this many steps under way collects their results until the next tick, unless it keeps
-beginning further steps. Each result would otherwise take an activation and a commit."""
+beginning further steps. Each result would otherwise take an activation and a commit. The result of
+a limited step does not wait, nor does one in a slot that is to move. If the host dies meanwhile,
+the step runs again, as after any result that is not committed."""
 
 _RAY_TASK_ADVICE: Final = (
     ". That includes any time in which Ray has waited for resources, or for a busy actor. To limit "
