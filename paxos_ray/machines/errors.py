@@ -46,7 +46,8 @@ class OperationFailed(MachineError):
 
 
 class WrongKind(MachineError, TypeError):
-    """The object of this name is of another kind."""
+    """The object of this name is of another kind. With a counter's handle, you get `UnknownMethod`
+    or `InvalidArguments` instead."""
 
 
 class AlreadyDeployed(MachineError, ValueError):
@@ -76,7 +77,10 @@ class TooLarge(MachineError, ValueError):
 
 
 class NoContext(PaxosError, RuntimeError):
-    """`context()`, or a part of it, was used where it is not available."""
+    """`context()`, or a part of it, was used where it is not available.
+
+    Examples are a collection that is used outside a method, a query that sets a timer, and a thread
+    that sends a message outside a turn."""
 
 
 class RemoteTraceback(PaxosError):
@@ -149,7 +153,8 @@ class MigrationChanged(MachineError, ValueError):
 
 
 class HostCrashed(MachineError):
-    """The call was given up, because its host died each time while it ran."""
+    """The call was given up, because its host died each time while it ran. A harmless call fails in
+    the same way if four hosts in a row die while it is pending."""
 
 
 class TurnCancelled(MachineError):
@@ -180,7 +185,19 @@ class IslandHeld(MachineError, RuntimeError):
 
 class IslandFull(MachineError):
     """The island's state has reached its quota, so the call, which could add to it, was refused.
-    Reads and deletions go on. See `Island.set_quota`."""
+    Reads and deletions go on. See `Island.set_quota`. When there is room again, the island usually
+    notices that within a second.
+
+    In a step of a workflow, calls and `emit` wait for room instead, in their order. Only a
+    `timeout_s` or a cancellation ends that wait. A call still raises this error if a later one to
+    the same object or actor was under way when the island became full, and was accepted.
+
+    An actor's method is refused only after it has run. So the method of a call that waits runs
+    again, as after the death of its host, and the host warns of its calls without an idempotency
+    key. A message that waits for room is tried again at least once a minute.
+
+    The island cannot tell in advance what a method of a replicated class will do, so mark those
+    that add no data with `shrinks`. An upgrade can add such a method, even on a full island."""
 
 
 class UnknownActor(MachineError, LookupError):

@@ -50,7 +50,10 @@ def shut_down_error(island: str, elsewhere: str = "") -> IslandShutDown:
 
 
 class TimedOut(IslandError, TimeoutError):
-    """The time limit passed. Nothing was cancelled or undone, so it is safe to wait again."""
+    """The time limit passed. Nothing was cancelled or undone, so it is safe to wait again.
+
+    `Island.scale` and `Island.renew` continue, too. But a `launch` that times out leaves no
+    processes behind."""
 
 
 class Overloaded(IslandError, RuntimeError):
@@ -129,7 +132,8 @@ class MissingFiles(IslandError, RuntimeError):
 
 class ClusterTooSmall(IslandError, RuntimeError):
     """The cluster does not have enough CPUs for the requested citizens, no node that
-    `label_selector` accepts, or no room on its disks for further copies of a stored state."""
+    `label_selector` accepts, or no room on its disks for further copies of a stored state. An
+    embedded island raises it for the calls that need a cluster, such as `scale`."""
 
 
 class NotEnoughCitizens(IslandError, ValueError):
