@@ -87,6 +87,10 @@ def router(
     eight queued runs can start no more, and a queued run takes no signal above 1 KiB. The texts of
     `errors` are shown as they are, even if they have the key of an actor.
 
+    The routes have names such as `call_add`, which an application's `generate_unique_id_function`
+    gets. In a generated client, all errors have the class `Problem`. The constraints of a signal's
+    type are enforced, like those of a parameter.
+
     Raises `InvalidArgument`, `InvalidClass`, `UnknownObject`."""
     errors = dict(errors or {})
     if isinstance(timeout_s, timedelta):
