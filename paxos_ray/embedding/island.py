@@ -17,6 +17,7 @@ from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.local.server import outcome_of, settle
+from paxos_ray.machines.classes.running_method import in_replicated_method, refuse_nested_call
 from paxos_ray.machines.values.checks import Duration, flag
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import ClusterTooSmall, IslandShutDown, StorageError, TimedOut
@@ -44,8 +45,10 @@ class EmbeddedIsland(Island):
         return HostIsland, (self._client,)  # for durable actors that use it
 
     def _admit(self, secret: str | bytes | None) -> Island:
-        """This handle, for a caller with this secret. Raises `NotAdmitted`, and the error of an
-        island that has failed or belongs to the parent of this fork."""
+        """This handle, for a caller with this secret. Raises `NotAdmitted`, `NestedCall`, and the
+        error of an island that has failed or belongs to the parent of this fork."""
+        if in_replicated_method():  # a replay of the call would not find the island
+            refuse_nested_call(self.name)
         if (error := self._running.error) is not None:
             raise error
         own = self._running.server.credentials
