@@ -1,6 +1,6 @@
 """Serves the agent of chat.py by Ray Serve. A crash repeats no finished call of its model or tools.
 
-    pip install 'paxos-ray[agents,http]' 'ray[serve]'
+    pip install 'pydantic-ai-slim>=2.85,<3' 'fastapi>=0.115,<1' 'uvicorn>=0.30,<1' 'ray[serve]'
     python examples/agent/server.py
 
     curl localhost:8000/chats/ann/ask -H 'Idempotency-Key: q1' --json '{"text": "My rope tore"}'

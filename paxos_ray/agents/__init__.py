@@ -4,7 +4,8 @@ from importlib.util import find_spec
 
 if find_spec("pydantic_ai") is None:
     raise ModuleNotFoundError(
-        "paxos_ray.agents needs Pydantic AI: pip install 'paxos-ray[agents]'", name="pydantic_ai"
+        "paxos_ray.agents needs Pydantic AI: pip install 'pydantic-ai-slim>=2.85,<3'",
+        name="pydantic_ai",
     )
 
 from paxos_ray.agents.approvals import Approval

@@ -3,7 +3,9 @@
 from importlib.util import find_spec
 
 if find_spec("fastapi") is None:
-    raise ModuleNotFoundError("HTTP needs FastAPI: pip install 'paxos-ray[http]'", name="fastapi")
+    raise ModuleNotFoundError(
+        "HTTP needs FastAPI: pip install 'fastapi>=0.115,<1' 'uvicorn>=0.30,<1'", name="fastapi"
+    )
 
 from paxos_ray.http.actions import Action, action
 from paxos_ray.http.problems import problem

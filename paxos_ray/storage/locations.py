@@ -270,7 +270,7 @@ def _remote(url: str) -> tuple[Any, str]:
         from fsspec.core import url_to_fs
     except ImportError:
         raise StorageError(
-            url, "a URL needs the package fsspec: pip install 'paxos-ray[archive]'"
+            url, "a URL needs the package fsspec: pip install 'fsspec>=2023.1'"
         ) from None
     filesystem, path = url_to_fs(url)
     return filesystem, str(path)

@@ -98,13 +98,14 @@ def http(
 ) -> None:
     """Serve a class of durable actors over HTTP, until Ctrl-C.
 
-    With --embed, the group runs the class as it is on disk. --reload watches the working directory;
-    in a large one, install watchfiles.
+    The class is imported as by `deploy`. With --embed, the group runs it as it is on disk. --reload
+    watches the working directory; in a large one, install watchfiles.
 
     Otherwise the island runs on Ray. If it is not running, it is started from --storage. If there
     is no cluster, one is started, and only then does --storage have a default: the folder
     .paxos-ray. A new group is deployed from source. An existing one keeps its code: change that
-    with `deploy`.
+    with `deploy`. Do not start a server with --storage while its island waits to be restored, since
+    it would launch that island itself.
 
     --method, --signal and --error can be repeated.
 
@@ -113,7 +114,9 @@ def http(
     Only the probes /livez and /readyz need none.
     """
     if not (find_spec("fastapi") and find_spec("uvicorn")):
-        raise CommandError("this command needs: pip install 'paxos-ray[http]'", Exit.REFUSED)
+        raise CommandError(
+            "this command needs: pip install 'fastapi>=0.115,<1' 'uvicorn>=0.30,<1'", Exit.REFUSED
+        )
     if set(group) & set("{}/%"):
         raise CommandError(f"the name {group!r} cannot be part of a path", Exit.USAGE)
     if reload and embed is None:
