@@ -13,7 +13,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 
 import paxos_ray
-from paxos_ray.cli.commands.catalogue import COMMANDS
+from paxos_ray.cli.commands.catalogue import SECTIONS
 from paxos_ray.cli.commands.registration import HELP_SETTINGS, LazyGroup
 from paxos_ray.cli.exit_codes import Exit, exit_codes
 from paxos_ray.cli.options import SecretFile
@@ -23,14 +23,15 @@ from paxos_ray.cli.signals import clean_exit, exit_on_interrupt
 class _Program(LazyGroup):
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.offer(COMMANDS)
+        self.offer(SECTIONS)
 
 
 app = typer.Typer(
     name="paxos-ray",
     cls=_Program,
-    help="Replicated state for Ray. "
-    "An island is a group of replicas (citizens) that share one log.",
+    help="Durable actors and workflows, in one process or on a Ray cluster.\n\n"
+    "An island keeps their state. On Ray, it is a group of replicas (citizens) that share one "
+    "log. `paxos-ray COMMAND --help` describes a command.",
     epilog=exit_codes(wrong="a check failed; see the help of the command"),
     add_completion=False,
     pretty_exceptions_enable=False,

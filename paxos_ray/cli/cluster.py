@@ -95,8 +95,8 @@ def choose(address: str | None) -> str | None:
     """
     if address == LOCAL:
         raise CommandError(
-            f"--address {LOCAL} starts a new Ray cluster, which only launch and demo can do; pass "
-            "the address of a running cluster",
+            f"--address {LOCAL} starts a new Ray cluster, which this command cannot do, unlike "
+            "launch and demo; pass the address of a running cluster",
             Exit.USAGE,
         )
     return address if _is_connected() else _choose(address)

@@ -100,8 +100,9 @@ SecretFile = Annotated[
         "--secret-file",
         metavar="FILE",
         parser=path("file", exists=True),
-        help="A file with the secret of the island, at least 16 bytes. By default the variable "
-        "PAXOS_RAY_SECRET is used, if it is set.",
+        help="A file with the secret of the island, at least 16 bytes. A final line break and a "
+        "byte-order mark are not part of it. By default the variable PAXOS_RAY_SECRET is used, if "
+        "it is set.",
     ),
 ]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]

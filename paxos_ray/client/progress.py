@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import time
 from collections.abc import Callable, Iterator
+
+from paxos_ray.machines.values.reprs import escaped
+
+LINE_INTERVAL_S = 2.0
+"""A file or a pipe gets at most one line in this time."""
 
 
 @contextlib.contextmanager
@@ -16,5 +22,28 @@ def display(task: str, show: bool | None) -> Iterator[Callable[[str], None]]:
         return
     from rich.console import Console
 
-    with Console(stderr=True).status(task) as status:
-        yield lambda text: status.update(f"{task}: {text}")
+    console = Console(stderr=True)
+    if console.is_terminal or console.is_jupyter:
+        with console.status(task) as status:
+            yield lambda text: status.update(f"{task}: {text}")
+    else:
+        yield _ProgressLines(task).report
+
+
+class _ProgressLines:
+    """Prints a line when the progress has changed. A file or a pipe cannot show a spinner."""
+
+    def __init__(self, task: str) -> None:
+        self._task = task
+        self._printed: str | None = None
+        self._due = time.monotonic()
+
+    def report(self, text: str) -> None:
+        now = time.monotonic()
+        if text == self._printed or now < self._due:
+            return
+        self._printed = text
+        self._due = now + LINE_INTERVAL_S
+        with contextlib.suppress(OSError):  # a closed pipe must not interrupt the operation
+            sys.stderr.write(f"{escaped(self._task)}: {escaped(text)}\n")
+            sys.stderr.flush()

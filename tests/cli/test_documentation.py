@@ -6,8 +6,8 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
+from paxos_ray.cli.commands.catalogue import SECTIONS
 from paxos_ray.cli.exact import _READ
 from paxos_ray.cli.exit_codes import Exit
 
@@ -23,12 +23,19 @@ def test_the_program_prints_what_its_comment_says() -> None:
     assert (ran.stdout, ran.stderr) == ("(1, 2)\n", "")
 
 
-def test_the_page_lists_every_exit_code_form_and_command(program: Any) -> None:
+def test_the_page_lists_every_exit_code_and_form() -> None:
     assert {int(code) for code in re.findall(r"^\| (\d+) \|", PAGE, re.MULTILINE)} == set(Exit)
     assert set(re.findall(r'`\{"(\w+)":', PAGE)) == set(_READ)
-    page = program("--help").out.partition("Commands:")[2]
-    for command in re.findall(r"^  (\w+)  ", page, re.MULTILINE):
-        assert f"`{command}" in PAGE
+
+
+def test_the_page_groups_the_commands_as_the_help_does() -> None:
+    rows = re.findall(r"^\| (.*) \| (.*`.*) \|$", PAGE.partition("\n## ")[0], re.MULTILINE)
+    listed = [(task, re.findall(r"`(\w+)`", commands)) for task, commands in rows]
+    assert listed == [(heading, list(entries)) for heading, entries in SECTIONS.items()]
+
+
+def test_the_page_says_that_the_log_is_followed() -> None:
+    assert re.search(r"`log`[^.]* until Ctrl-C", " ".join(PAGE.split()))
 
 
 def test_installed_files_refer_to_no_documents() -> None:

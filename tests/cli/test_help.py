@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import paxos_ray
+from paxos_ray.cli.commands.catalogue import SECTIONS
 
 ON_RAY = [
     "demo",
@@ -70,10 +71,38 @@ def test_each_page_lists_the_exit_codes_of_the_command(program: Any, command: st
     assert (5 in listed) == (command in ON_RAY or command == "explore")
 
 
-def test_all_commands_are_listed(program: Any) -> None:
+def test_each_command_has_one_line_in_one_section(
+    program: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
     page = program("--help").out
-    listed = re.findall(r"^  (\w+)  ", page.partition("Commands:")[2], re.MULTILINE)
-    assert set(listed) == {command for command in (*ON_RAY, *WITHOUT_RAY) if " " not in command}
+    listed, summary_columns = [], set()
+    for heading in SECTIONS:
+        for line in page.partition(f"\n{heading}:\n")[2].partition("\n\n")[0].splitlines():
+            name, summary = line.split(maxsplit=1)
+            listed.append(name)
+            summary_columns.add(line.index(summary))
+    expected = [command for command in (*ON_RAY, *WITHOUT_RAY) if " " not in command]
+    assert sorted(listed) == sorted(expected)
+    assert len(summary_columns) == 1
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("runs rm shop orders ann first", "delete"),
+        ("actors remove shop carts ann", "delete"),
+        ("storage rm shop", "erase"),
+        ("messages rm shop", "drop"),
+        ("map list shop prices", "ls"),
+    ],
+)
+def test_a_word_of_other_programs_leads_to_the_command(
+    program: Any, typed: str, meant: str
+) -> None:
+    ran = program(*typed.split())
+    assert (ran.code, ran.out) == (2, "")
+    assert f"Did you mean {meant!r}?" in ran.err
 
 
 def test_the_version(program: Any) -> None:

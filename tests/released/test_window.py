@@ -36,7 +36,7 @@ HAS_STATE_FILES = "all(not c.conversion and c.state_file_bytes for c in island.s
 COMMAND = (
     "[(ran := __import__('subprocess').run([sys.executable, '-c', "
     "'from paxos_ray.cli import main; main()', *{!r}.split(), '--address', address], "
-    "capture_output=True, text=True)).returncode, ran.stderr]"
+    "capture_output=True, text=True)).returncode, ran.stdout + ran.stderr]"
 )
 
 REFUSED_CALLS = (
@@ -86,6 +86,9 @@ def test_it_is_refused_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) ->
             assert_refused(new, f"{ATTACH}.{call}")
         code, message = new.ask(COMMAND.format("renew shop"))
         assert (code, "through 0.14" in message) == (4, True), message
+        code, message = new.ask(COMMAND.format("status shop"))
+        assert (code, message.partition(":")[0]) == (0, "degraded"), message
+        assert "through 0.14" in message
         assert new.ask(f"len({ATTACH}.status().citizens)") == 3
         assert old.ask(CITIZENS) == citizens
         assert old.ask("sorted(island.objects())") == ["albums"]

@@ -199,7 +199,11 @@ def activity(
     timeout: Timeout = 10.0,
     as_json: Json = False,
 ) -> None:
-    """Show the running turns, and the count, errors and time of each method."""
+    """Show the running turns, and the count, errors and time of each method.
+
+    It also counts the runs in each state. Here and in `status`, signals and cancellations that have
+    not reached their runs yet count as waiting messages, but are not listed among them.
+    """
     with cluster.running(address):
         actors = find_actors(name, group, timeout)
         status = actors.status(timeout_s=timeout)
@@ -337,7 +341,8 @@ def delete(
 ) -> None:
     """Delete an actor and its timers. Print 1 if it existed, else 0.
 
-    None of its code runs. A later call or message creates a new one.
+    It waits for the actor's turns, unless you pass --force. None of its code runs. A later call or
+    message creates a new actor. `actors erase` also removes its runs, messages and stored answers.
     """
     key = parse_key(actor, key_type)
     with cluster.running(address):

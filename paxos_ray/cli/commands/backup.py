@@ -139,9 +139,10 @@ def restore(
 def release(
     name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
 ) -> None:
-    """Start the hosts, timers and messages of an island that was restored with --hold.
+    """Start the work of an island that was restored with --hold.
 
-    All that has become due meanwhile happens at once. This cannot be undone.
+    Its hosts start, its timers fire and its messages are delivered. All that has become due
+    meanwhile happens at once. This cannot be undone.
     """
     with cluster.running(address):
         island = secret.attach(name)

@@ -1,4 +1,4 @@
-"""All commands of the program, in the order in which its help lists them.
+"""All commands of the program, in the sections and the order in which its help lists them.
 
 This module imports none of them: `registration` says why. So that `paxos-ray --help` need not
 either, each command at the top level has its summary here. A test holds that equal to the first
@@ -7,7 +7,7 @@ paragraph of the function's docstring.
 
 from __future__ import annotations
 
-from paxos_ray.cli.commands.registration import Command, Group
+from paxos_ray.cli.commands.registration import Command, Entries, Group
 from paxos_ray.cli.exit_codes import exit_codes
 from paxos_ray.cli.options import TakesNumbers
 
@@ -100,12 +100,51 @@ _STORAGE = {
     "erase": Command("commands.storage:erase"),
 }
 
-COMMANDS: dict[str, Command | Group] = {
-    "demo": Command(
-        "demo.command:demo",
-        "Count words exactly while the leader is killed and the island grows and shrinks.",
-        exits=exit_codes(wrong="a count or a citizen's state is wrong"),
+_APPLICATIONS: Entries = {
+    "runs": Group("List, start, signal, cancel and retry the runs of workflows.", _RUNS),
+    "actors": Group(
+        "Call and inspect durable actors. With only an island, list them.", _ACTORS, default="ls"
     ),
+    "messages": Group("List, revive and drop dead messages.", _MESSAGES),
+    "deploy": Command(
+        "commands.deploy:deploy",
+        "Deploy a class from source, unless that would stop open runs.",
+        cls=TakesNumbers,
+        exits=exit_codes(
+            wrong="the check failed; nothing was deployed",
+            refused="refused, or the code is outdated",
+        ),
+    ),
+    "http": Command(
+        "commands.http:http", "Serve a class of durable actors over HTTP, until Ctrl-C."
+    ),
+}
+
+_WATCHING: Entries = {
+    "status": Command(
+        "commands.islands:status",
+        "Show an island's health and last events, or list all islands.",
+    ),
+    "ui": Command(
+        "commands.ui:ui",
+        "Show live islands, or a recorded run, in a browser.",
+    ),
+    "top": Command(
+        "commands.top:top",
+        "Show a live view of an island's health, rates and lag.",
+    ),
+    "events": Command(
+        "commands.events:events",
+        "Print an island's failures, elections, backups and alarms.",
+    ),
+    "log": Command(
+        "commands.log:log",
+        "Print the entries of an island's log as they are committed.",
+        exits=exit_codes(timeout="no entry was committed within --timeout"),
+    ),
+}
+
+_RUNNING: Entries = {
     "launch": Command("commands.islands:launch", "Launch an island."),
     "scale": Command(
         "commands.islands:scale",
@@ -118,60 +157,65 @@ COMMANDS: dict[str, Command | Group] = {
         cls=TakesNumbers,
     ),
     "quota": Command(
-        "commands.quota:quota", "Show an island's quota and its largest objects, or set the quota."
+        "commands.quota:quota", "Show the quota and the largest objects, or set the quota."
     ),
     "renew": Command(
         "commands.islands:renew", "Replace all citizens and hosts of an island, one at a time."
     ),
-    "status": Command(
-        "commands.islands:status",
-        "Show an island's health, citizens and last events, or list all islands.",
-    ),
-    "events": Command(
-        "commands.events:events",
-        "Print what has happened to an island: failures, elections, scaling, backups and alarms.",
-    ),
-    "top": Command(
-        "commands.top:top",
-        "Show a live view of an island: its health, its leader, its rates, and each citizen's lag.",
-    ),
-    "ui": Command(
-        "commands.ui:ui",
-        "Serve a page that shows the islands of a cluster live, or a recorded run as a diagram.",
-    ),
     "shutdown": Command(
         "commands.islands:shutdown",
-        "Shut an island down. Its state is lost, unless the island is stored.",
+        "Shut an island down. Its state is lost, unless it is stored.",
     ),
-    "log": Command(
-        "commands.log:log",
-        "Print the entries of an island's log as they are committed.",
-        exits=exit_codes(timeout="no entry was committed within --timeout"),
+}
+
+_OBJECTS: Entries = {
+    "objects": Command("commands.data:objects", "List the objects of an island, with their kinds."),
+    "map": Group("Read, change and watch replicated maps.", _MAP),
+    "queue": Group("Put and take the items of replicated queues.", _QUEUE),
+    "counter": Group("Increment and read replicated counters.", _COUNTER),
+    "lock": Command(
+        "commands.lock:lock",
+        "Run a command while holding a lock.",
+        exits=exit_codes(
+            refused="refused, or the lock was lost; the message says why",
+            timeout="the lock was not granted within --timeout",
+        ),
     ),
-    "recover": Command(
-        "commands.recovery:recover", "Recover an island that has permanently lost its majority."
+    "call": Command(
+        "commands.data:call", "Call a method of an object, and print the result.", cls=TakesNumbers
     ),
+}
+
+_BACKUPS: Entries = {
     "backup": Command(
         "commands.backup:backup", "Write the whole state of an island to a file, while it runs."
     ),
     "restore": Command("commands.backup:restore", "Launch an island from a backup or an archive."),
     "release": Command(
         "commands.backup:release",
-        "Start the hosts, timers and messages of an island that was restored with --hold.",
+        "Start the work of an island that was restored with --hold.",
     ),
     "archive": Command(
         "commands.backup:archive",
         "Show the points in time that can be restored from an archive.",
         exits=exit_codes(on_ray=False, refused="the archive cannot be read"),
     ),
-    "replay": Command(
-        "commands.replay:replay_records",
-        "Replay the records of citizens, and compare the results.",
-        exits=exit_codes(
-            on_ray=False,
-            wrong="the replay differs from the recording",
-            refused="a record is cut off, damaged or of another version",
-        ),
+    "storage": Group("List, check and delete stored islands.", _STORAGE),
+    "recover": Command(
+        "commands.recovery:recover", "Recover an island that has permanently lost its majority."
+    ),
+}
+
+_TESTING: Entries = {
+    "demo": Command(
+        "demo.command:demo",
+        "Count words while the leader is killed and the island scales.",
+        exits=exit_codes(wrong="a count or a citizen's state is wrong"),
+    ),
+    "chaos": Command(
+        "commands.chaos:chaos",
+        "Break a running island on purpose, and check its answers.",
+        exits=exit_codes(wrong="a check failed, or a fault never took place"),
     ),
     "swarm": Command(
         "commands.swarm:swarm",
@@ -184,45 +228,30 @@ COMMANDS: dict[str, Command | Group] = {
     ),
     "explore": Command(
         "commands.explore:explore",
-        "Search all states that a small simulated island can reach within bounds.",
+        "Search all states of a small simulated island, within bounds.",
         exits=exit_codes(
             on_ray=False, wrong="an invariant is violated", timeout="the search stopped at --limit"
         ),
     ),
-    "chaos": Command(
-        "commands.chaos:chaos",
-        "Break a running island on purpose, and check the results of its clients.",
-        exits=exit_codes(wrong="a check failed, or a fault never took place"),
-    ),
-    "deploy": Command(
-        "commands.deploy:deploy",
-        "Deploy a class of durable actors from source, unless that would stop open runs.",
-        cls=TakesNumbers,
+    "replay": Command(
+        "commands.replay:replay_records",
+        "Replay the records of citizens, and compare the results.",
         exits=exit_codes(
-            wrong="the check failed; nothing was deployed",
-            refused="refused, or the code is outdated",
+            on_ray=False,
+            wrong="the replay differs from the recording",
+            refused="a record is cut off, damaged or of another version",
         ),
     ),
-    "http": Command(
-        "commands.http:http", "Serve a class of durable actors over HTTP, until Ctrl-C."
-    ),
-    "objects": Command("commands.data:objects", "List the objects of an island, with their kinds."),
-    "call": Command(
-        "commands.data:call", "Call a method of an object, and print the result.", cls=TakesNumbers
-    ),
-    "lock": Command(
-        "commands.lock:lock",
-        "Run a command while holding a lock: `paxos-ray lock shop till -- ./count.sh`.",
-        exits=exit_codes(
-            refused="refused, or the lock was lost; the message says why",
-            timeout="the lock was not granted within --timeout",
-        ),
-    ),
-    "counter": Group("Increment and read replicated counters.", _COUNTER),
-    "map": Group("Use replicated maps.", _MAP),
-    "queue": Group("Use replicated queues.", _QUEUE),
-    "actors": Group("Use durable actors. With only an island, list them.", _ACTORS, default="ls"),
-    "runs": Group("Use the runs of workflows.", _RUNS),
-    "messages": Group("List, revive and drop dead messages.", _MESSAGES),
-    "storage": Group("List, check and delete stored islands.", _STORAGE),
 }
+
+SECTIONS: dict[str, Entries] = {
+    "Workflows and durable actors": _APPLICATIONS,
+    "Watch an island": _WATCHING,
+    "Run an island": _RUNNING,
+    "Replicated objects": _OBJECTS,
+    "Back up and repair": _BACKUPS,
+    "Try out and test": _TESTING,
+}
+"""The commands by their task, with those of every day first."""
+
+COMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}

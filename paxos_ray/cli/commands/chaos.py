@@ -98,7 +98,7 @@ def chaos(
     address: ClusterAddress = None,
     as_json: Json = False,
 ) -> None:
-    """Break a running island on purpose, and check the results of its clients.
+    """Break a running island on purpose, and check its answers.
 
     Client processes increment and read counters while the command kills and freezes citizens, kills
     nodes, cuts the network, and scales the island. It hits at most a minority at a time, unless you
@@ -115,7 +115,10 @@ def chaos(
     called as `COMMAND hosts` (print the addresses of the nodes that may be broken, one per line),
     `COMMAND block FROM TO ...` (for each pair of addresses, drop all traffic from the first to the
     second), `COMMAND heal` (allow all traffic again), `COMMAND kill ADDRESS` and `COMMAND start
-    ADDRESS` (stop and start Ray on a node). It must exit with 0 when this is done.
+    ADDRESS` (stop and start Ray on a node). It must exit with 0 when this is done, and else write
+    the reason to standard error. Nodes are named by their addresses in Ray. `hosts` must list
+    neither the head nor the node of this command. `start` must first end what is left of Ray on the
+    node, because it is also called for nodes that Ray gave up while they were cut off.
     """
     if not schedule:
         folders.require_cluster(address, "chaos", name)

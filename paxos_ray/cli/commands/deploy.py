@@ -88,14 +88,25 @@ def deploy(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Deploy a class of durable actors from source, unless that would stop open runs.
+    """Deploy a class from source, unless that would stop open runs.
 
     The module is imported from the working directory, from its folder `src`, or from Python's
     path. The command lists the files that differ, checks the runs as `runs check` does, deploys,
-    and waits for the hosts. A group that does not exist is created.
+    and waits for the hosts. A group that does not exist is created. What your modules print goes
+    to standard error.
 
-    The group keeps its settings, and its hosts keep their environment. No host starts without a
-    variable of --env or --env-file, until --reset-env. A later file wins, and --env wins over all.
+    The group keeps its settings, and its hosts keep their environment. If the command runs as a Ray
+    job, that job's runtime_env is added. The constructor's arguments must be passed with each
+    release: the command refuses to drop one without --reset-args.
+
+    No host starts without a variable of --env or --env-file, and the command refuses to deploy
+    without one that the hosts have lost, until --reset-env. The command's own import and its check
+    see these variables, too. --env wins over all files, a later file over an earlier one, and a
+    file over the command's other variables.
+
+    Env files are read by python-dotenv, with its quotes, `export` and ${NAME}, and may be in UTF-8
+    or UTF-16. A name without = takes the command's own value. A line that cannot be read is an
+    error.
 
     --env, --env-file, --kwarg, --include, --exclude and --shared can be repeated. Each of the last
     three replaces the list that the group has, and '' clears it.

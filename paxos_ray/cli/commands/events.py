@@ -32,7 +32,7 @@ def events(
     timeout: Timeout = TIMEOUT_S,
     as_json: Annotated[bool, json_lines("per event")] = False,
 ) -> None:
-    """Print what has happened to an island: failures, elections, scaling, backups and alarms.
+    """Print an island's failures, elections, backups and alarms.
 
     The oldest event comes first. Times are local.
     """

@@ -57,7 +57,7 @@ def explore(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Search all states that a small simulated island can reach within bounds.
+    """Search all states of a small simulated island, within bounds.
 
     Messages can arrive in any order, and all events that the bounds allow can happen at any moment.
     The checks of the simulator run in each state. If one fails, the command prints a shortest

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import signal
+import time
 import warnings
+from dataclasses import replace
 from threading import Event
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -35,6 +37,8 @@ if TYPE_CHECKING:
     from paxos_ray import IslandStatus
 
 _STATUS_TIMEOUT_S = 10.0
+_HOST_CHECK_TIMEOUT_S = 5.0
+_POLL_INTERVAL_S = 0.1
 
 
 def _population(metavar: str, help: str) -> Any:
@@ -101,13 +105,28 @@ def run(
                 island = paxos_ray.launch(name, citizens, secret=secret.current(), **arguments)
         for warning in dict.fromkeys(str(caught.message) for caught in warned):
             say(f"paxos-ray: {warning}", style="yellow")
-        launched = island.status()
+        launched = _status_after_launch(island)
         _show(launched, as_json)
         if is_embedded:
             _run_until_interrupted(launched, ray_cluster)
             return
     end = advice.quoted_command("shutdown", name, address=address)
     say(f"The island {name} is running on the Ray cluster at {ray_cluster.address}. {end} ends it.")
+
+
+def _status_after_launch(island: paxos_ray.Island) -> IslandStatus:
+    """The status, once each host that it lists as running has answered, or after a few seconds.
+
+    After a restart, the state has the hosts of the last launch until the coordinator finds them
+    gone. They would pass for running ones, and the island for healthy."""
+    end = time.monotonic() + _HOST_CHECK_TIMEOUT_S
+    while True:
+        current = island.status()
+        running = [host for group in current.actors for host in group.hosts if host.pid is not None]
+        have_answered = all(host.activity is not None for host in running)
+        if have_answered or current.held or time.monotonic() >= end:
+            return current
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def scale(
@@ -176,7 +195,7 @@ def renew(
     with cluster.running(address):
         island = secret.attach(name)
         with advice.on_timeout(lambda: advice.renewing(name, address)):
-            island.renew(timeout_s=timeout)
+            island.renew(timeout_s=timeout, progress=True)  # also into the log of a pipeline
         renewed = island.status()
     _show(renewed, as_json)
 
@@ -195,7 +214,7 @@ def status(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Show an island's health, citizens and last events, or list all islands."""
+    """Show an island's health and last events, or list all islands."""
     if name is None:
         with cluster.running(address) as ray_cluster:
             names = folders.islands()
@@ -210,8 +229,26 @@ def status(
             say(f"There is no island on the Ray cluster at {ray_cluster.address}.")
         return
     with cluster.running(address):
-        found = secret.attach(name).status(digests=digests, timeout_s=timeout)
+        island = secret.attach(name)
+        found = island.status(digests=digests, timeout_s=timeout)
+        if not folders.is_folder(address):
+            found = _with_needed_upgrade(island, found)
     _show(found, as_json)
+
+
+def _with_needed_upgrade(island: paxos_ray.Island, current: IslandStatus) -> IslandStatus:
+    """The status, with an alarm if citizens are too old for this release. Their coordinator does
+    not know of this release, and so reports no problem."""
+    from paxos_ray.island.viewer import Viewer  # slow to import
+
+    try:
+        Viewer(island).check_releases([each.id for each in current.citizens if each.alive])
+    except paxos_ray.UpgradeNeeded as refusal:
+        current = replace(current, alarms=(str(refusal), *current.alarms))
+        if current.health == "healthy":
+            reason = "It needs an upgrade before programs of this release can use it."
+            return replace(current, health="degraded", health_reason=reason)
+    return current
 
 
 def shutdown(
@@ -227,7 +264,7 @@ def shutdown(
     address: ClusterAddress = None,
     timeout: Timeout = TIMEOUT_S,
 ) -> None:
-    """Shut an island down. Its state is lost, unless the island is stored.
+    """Shut an island down. Its state is lost, unless it is stored.
 
     On a terminal, the command asks for confirmation first. A stored island stays on the disks of
     its nodes: `paxos-ray launch` starts it again, and `paxos-ray storage erase` deletes it.

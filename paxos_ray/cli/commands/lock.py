@@ -75,12 +75,26 @@ def lock(
         ),
     ] = 10.0,
 ) -> None:
-    """Run a command while holding a lock: `paxos-ray lock shop till -- ./count.sh`.
+    """Run a command while holding a lock.
+
+    An example is `paxos-ray lock shop till -- ./count.sh`.
 
     The exit code is that of the command. The variable PAXOS_RAY_TOKEN has the fencing token, which
     is higher each time that the lock is granted.
 
-    The command and its children are ended before the lock is released, and when it is lost.
+    The command can read the terminal. It and its children are ended before the lock is released:
+    children that outlive it get SIGTERM after 1 s, and are killed after --grace. Only a daemon with
+    its own session is spared. A process of another user cannot be killed, so the lock is kept until
+    that has ended.
+
+    If paxos-ray gets SIGTERM, SIGHUP, SIGINT or SIGQUIT, they get SIGTERM, and the exit code is 128
+    plus the signal. After Ctrl-C, which reaches them itself, SIGTERM follows 1 s after the
+    command's exit, or after half of --grace. If paxos-ray is killed, they get SIGTERM, and the lock
+    becomes free when its session expires; on an embedded island, at once.
+
+    If the lock is revoked or retired, or the island is shut down, they get SIGTERM, and SIGKILL
+    within 1 s. If the lock cannot be renewed, as when paxos-ray is suspended, they get SIGTERM
+    after 80 % of the island's session_ms, and SIGKILL after 90 %, before the lock can expire.
     """
     with cluster.running(address):
         island = secret.attach(name)

@@ -49,7 +49,7 @@ def quota(
     timeout: Timeout = TIMEOUT_S,
     as_json: Json = False,
 ) -> None:
-    """Show an island's quota and its largest objects, or set the quota.
+    """Show the quota and the largest objects, or set the quota.
 
     While the state has the size of the quota, calls that would add to it are refused. Reads and
     deletions go on.

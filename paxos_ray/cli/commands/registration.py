@@ -29,6 +29,11 @@ HELP_SETTINGS: dict[str, Any] = {
 }
 """The settings of the program and of each group of commands."""
 
+_REMOVALS = ("delete", "erase", "drop")
+_SYNONYMS = {"rm": _REMOVALS, "remove": _REMOVALS, "list": ("ls",)}
+"""Words that other programs use, and the commands that they can mean here, the most likely first.
+Typer suggests only commands that are spelled alike."""
+
 
 @dataclass(frozen=True)
 class Command:
@@ -71,14 +76,18 @@ class Group:
     def load(self, name: str) -> LazyGroup:
         """Make a group with this name. That imports none of its commands."""
         group = LazyGroup(name=name, help=self.help, epilog=exit_codes(), **HELP_SETTINGS)
-        group.offer(self.commands, self.default)
+        group.offer({"Commands": self.commands}, self.default)
         return group
+
+
+Entries = Mapping[str, Command | Group]
+"""Commands and groups by their names."""
 
 
 class _LazyCommands(Mapping[str, Any]):
     """The commands of a group by their names. Each is loaded when it is first looked up."""
 
-    def __init__(self, entries: Mapping[str, Command | Group]) -> None:
+    def __init__(self, entries: Entries) -> None:
         self._entries = entries
         self._loaded: dict[str, Any] = {}
 
@@ -107,12 +116,15 @@ class LazyGroup(TyperGroup):
 
     commands: Any  # typer only reads it, though its type allows changes
 
-    def offer(self, entries: Mapping[str, Command | Group], default: str | None = None) -> None:
-        """Set the commands. With the `default` command `ls`, `actors ISLAND` is read as
-        `actors ls ISLAND`. If a second word follows, the first must be a command."""
-        self._entries = entries
+    def offer(self, sections: Mapping[str, Entries], default: str | None = None) -> None:
+        """Set the commands, by the headings under which the help lists them.
+
+        With the `default` command `ls`, `actors ISLAND` is read as `actors ls ISLAND`. If a second
+        word follows, the first must be a command."""
+        self._sections = sections
+        self._entries = {name: each for part in sections.values() for name, each in part.items()}
         self._default = default
-        self.commands = _LazyCommands(entries)
+        self.commands = _LazyCommands(self._entries)
 
     @override
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -123,17 +135,27 @@ class LazyGroup(TyperGroup):
         return rest
 
     @override
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        typed = args[0]
+        meant = [name for name in _SYNONYMS.get(typed, ()) if name in self._entries]
+        if meant and typed not in self._entries:
+            ctx.fail(f"No such command {typed!r}. Did you mean {meant[0]!r}?")
+        return super().resolve_command(ctx, args)
+
+    @override
     def list_commands(self, ctx: Any) -> list[str]:
         return list(self._entries)
 
     @override
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        listed = TyperGroup(commands=[self._for_list(name) for name in self._entries])
-        listed.format_commands(ctx, formatter)
+        width = max(map(len, self._entries))  # the summaries of all sections are in one column
+        for heading, names in self._sections.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), self._summary(name)) for name in names])
 
-    def _for_list(self, name: str) -> Any:
-        """A command that has the name and the summary of this one, if possible without imports."""
+    def _summary(self, name: str) -> str:
+        """The summary of a command or a group, if possible without imports."""
         entry = self._entries[name]
-        if isinstance(entry, Command) and entry.summary is not None:
-            return TyperCommand(name, short_help=entry.summary)
-        return self.commands[name]
+        if isinstance(entry, Group):
+            return entry.help
+        return entry.summary or str(self.commands[name].short_help)

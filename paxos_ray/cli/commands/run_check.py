@@ -54,7 +54,9 @@ def check(
     """List the runs, timers and messages that a new class would stop, without deploying it.
 
     The module is imported from the working directory, from its folder `src`, or from Python's
-    path, and the runs are replayed in this process. No step runs, and the island is not changed.
+    path, and the runs are replayed in this process. No step runs, and the island is not changed,
+    provided that the module deploys nothing at its import.
+
     --include, --exclude and --shared are as for `deploy`, and imply --source.
 
     A line has the run's key, id and method, what would become of it, and why. In place of an

@@ -55,8 +55,8 @@ def logs(
     """Print what the method and the steps of a run have printed and logged.
 
     It is read from Ray's files on the nodes, and is printed process by process. If a node or a
-    file is gone, that is said on standard error, or with --json by `missing`. What Ray tasks and
-    child runs log is not included.
+    file is gone, that is said on standard error, or with --json by `missing` in place of `text`,
+    and the exit code is still 0. What Ray tasks and child runs log is not included.
     """
     key = parse_key(actor, key_type)
     folders.refuse(

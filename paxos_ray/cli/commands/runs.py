@@ -102,7 +102,7 @@ def ls(
 
     A line has the run's number, key, id, method, state and time of creation; its error or what it
     waits for; its latest output; and the version of its code. If the run has a tenant, a priority
-    or tags, a last field has them.
+    or tags, a last field has them. For the next page, pass the last number as --after.
     """
     from paxos_ray.island.bulk import list_runs  # slow to import
 
@@ -171,6 +171,9 @@ def show(
 
     After a summary of the steps by name, it lists up to 20 problems, and the 10 oldest steps that
     are under way. This runs none of the run's code, and needs no host.
+
+    It says where each attempt ran, and what a detached step waits for. With --json, these are the
+    `node_id`, `address`, `pid`, `phase` and `resources` of the attempt.
     """
     with _found(name, group, actor, id, key_type, address, timeout) as run:
         history = within(timeout, run.history)
@@ -295,6 +298,10 @@ def cancel(
     parents first. Failed runs match if they are about to be retried, and then stay failed.
     Paused runs match only with --force. To reach the children of runs that have ended, pass
     --children and their --state.
+
+    It includes the matching children that parents have started since the count, and without --state
+    also a counted run that has gone on meanwhile. Filters apply to one group: --children also
+    reaches the children in other groups, and those whose starts are still on their way.
     """
     if (one := filters.one_run(actor, id)) is None:
         possible = State.QUEUED, State.RUNNING, State.WAITING, *([State.PAUSED] if force else ())

@@ -40,7 +40,7 @@ def top(
     count: Annotated[int | None, number("--count", "Exit after this many refreshes.")] = None,
     address: Address = None,
 ) -> None:
-    """Show a live view of an island: its health, its leader, its rates, and each citizen's lag.
+    """Show a live view of an island's health, rates and lag.
 
     The command runs until Ctrl-C. If the output is not a terminal, each refresh is printed below
     the previous one.

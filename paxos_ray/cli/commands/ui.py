@@ -31,7 +31,7 @@ def ui(
     ] = 0,
     address: Address = None,
 ) -> None:
-    """Serve a page that shows the islands of a cluster live, or a recorded run as a diagram.
+    """Show live islands, or a recorded run, in a browser.
 
     The live page shows each island's health, replicas, charts, events and objects. It only reads.
     A recorded run opens on its first incident: step through it, and click on a message to read it.

@@ -78,7 +78,7 @@ def demo(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Count words exactly while the leader is killed and the island grows and shrinks.
+    """Count words while the leader is killed and the island scales.
 
     The command launches an island of five citizens. Ray tasks count the words of the text with one
     replicated counter for each different word. Meanwhile the leader's process is killed (SIGKILL),

@@ -531,6 +531,7 @@ def test_it_can_be_called_in_an_event_loop(orders: Any, program: Program) -> Non
 
 def test_progress_is_shown(orders: Any, program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
     shown: list[str] = []
+    monkeypatch.setattr("rich.console.Console.is_terminal", True)
     monkeypatch.setattr("rich.status.Status.update", lambda _, text: shown.append(text))
     check_runs(orders, program(SHOP.replace('"reserve"', '"hold"')).Order, progress=True)
     assert shown[0] == "runs of 'orders': 1 of 6 checked, 0 could not go on"
