@@ -117,7 +117,8 @@ class IdempotencyConflict(MachineError, ValueError):
     Arguments are compared by type and content, so `1` differs from `1.0`. The order of a dict or a
     set does not matter. Nor does it matter whether an argument is passed by name, or whether a
     default that is a number, a string or None is written out. For a durable actor, a call and a
-    message are different calls."""
+    message are different calls. Tensors of torch, and tables and columns of pyarrow, polars and
+    pandas, are compared by their items."""
 
 
 class TooManyKeys(MachineError):
@@ -137,7 +138,10 @@ class ConstantChanged(MachineError, RuntimeError):
 
 class NestedCall(MachineError, RuntimeError):
     """A method of a replicated object used a handle of an island or of an object. Nothing was sent:
-    the island would wait for itself, and every citizen would make the call."""
+    the island would wait for itself, and every citizen would make the call.
+
+    That includes the handles of other islands. Only a query may call another island, and only while
+    its object has no process of its own: see `replicated`."""
 
 
 class TooManyMessages(MachineError):
