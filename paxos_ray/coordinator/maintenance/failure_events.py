@@ -72,6 +72,8 @@ class FailureEvents:
             detail = "All runs that are still failed have passed their errors to their parents."
         if latest := describe_latest_failure(name, summary):
             command = shlex.join(["paxos-ray", "runs", "ls", self._island, name])
-            detail = f"The newest failed run is {latest}. `{command} --state failed` lists all."
+            # It was created last, but an older run may have failed after it, as after a retry.
+            detail = f"One run that is still failed is {latest}. "
+            detail += f"`{command} --state failed` lists all."
         fields = {"subject": name, "title": title, "detail": detail}
         self._events.record(RUNS_FAILED, "warning", f"{title} {detail}", **fields)

@@ -121,6 +121,7 @@ def test_further_failures_are_added_up_in_few_events() -> None:
     assert scene.show(with_failures(2_501), 10) == ["runs_failed"]
     text = scene.log.known.events[-1].text
     assert "2,500 failures" in text and "2,501 in all" in text and "ValueError: declined" in text
+    assert "One run that is still failed is 'r'" in text, "an older one may have failed after it"
     kinds = []
     for minute in range(120):
         scene.now += 59
