@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from paxos_ray.machines.standard.base import natural
@@ -41,6 +42,12 @@ class Schedule(Table[K, R]):
         """Whether a call is due at `now`."""
         due = self.next()
         return due is not None and due <= now
+
+    def due_rows(self, now: int) -> Iterator[R]:
+        """The calls that are due at `now`."""
+        if self.is_due(now):
+            for _, name in self._by_time.items(None, (now + 1, 0)):
+                yield self[name]
 
     def take(self, now: int) -> tuple[K, R]:
         """Remove the first call, and return it with its name. A periodic one is set again: it keeps

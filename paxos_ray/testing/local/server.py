@@ -89,7 +89,11 @@ class LocalServer(IslandServer):
 
     def _has_work_left(self) -> bool:
         router = self._replica._objects.messages  # noqa: SLF001 - it has no copies
-        return not router.is_held and any(store.has_work_left for store in router.stores.values())
+        stamp = self._replica.last_stamp
+        # Other overdue timers wait for `advance`, since each may set the next one, for ever.
+        return not router.is_held and any(
+            store.has_work_left or store.has_overdue_run(stamp) for store in router.stores.values()
+        )
 
     def _watch_quota(self) -> None:
         """Measure the state at once, so that a test always finds it full at the same call."""

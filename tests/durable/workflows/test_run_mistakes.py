@@ -181,6 +181,5 @@ def test_a_signal_lets_new_code_shorten_a_sleep(island, start, deploy):
     island.advance(120_000)
     assert run.status().state == "waiting"
     run.signal("wake")
-    until(lambda: run.status().unread_signals)
-    island.advance(1)  # or the overdue timer would wait for the next entry, which is a keep-alive
-    run.result(SOON_S)
+    island._hosts.settle()  # unlike `advance`, this writes no entry that would fire the timer
+    assert run.status().state == "completed"
