@@ -194,7 +194,6 @@ class StepCaller:
     A named tuple, or a frozen dataclass or model, counts by the name of its class and by the fields
     that differ from their defaults. So it can gain a field with a default, but changing a default
     can pause a run. A default factory must be the class of an empty container or of such a record.
-    In runs that release 0.9.0 has begun, all fields count, and arrays count only by their type.
 
     If a class in a run's arguments, results or signals gains one field and loses another, that may
     be a rename, which would lose the stored value. So an open run pauses, a queued run fails before
@@ -211,8 +210,7 @@ class StepCaller:
     the arguments of a recorded step, such as from euros to cents, unless that step has a key.
 
     The error of a Ray task is an instance of both `RayTaskError` and the task's own class. Unlike
-    in Ray, it has the `args` and the text of the task's exception, and is pickled as that. An error
-    that was recorded before feature level 15 is only of the task's class, also in a replay.
+    in Ray, it has the `args` and the text of the task's exception, and is pickled as that.
 
     If the host of a step dies again and again, the step waits before its fourth start, and longer
     each time. After ten hosts it raises `HostCrashed`.
@@ -364,7 +362,8 @@ class StepCaller:
           or one that a detached step makes just as its process is killed. So prefer to call a
           child directly: `step(hotel.book)`.
         - `grace_s`: how long a cancelled attempt is waited for, by default 30 s. Then it is
-          abandoned, and a Ray task or the process of a detached step is killed.
+          abandoned, and a Ray task or the process of a detached step is killed. If the step is a
+          task's `remote`, or returns its reference, the next attempt waits until that task is gone.
         - `by_reference`: the method gets a `Stored` in place of the result, to pass to other steps.
         - `silence_s`: an attempt that neither saves a checkpoint nor emits anything for this time
           is cancelled, and fails with `TimedOut`.
@@ -378,12 +377,18 @@ class StepCaller:
           The function runs in the main thread, also if it is `async`, so it can
           install signal handlers. Without one, SIGTERM is a death. Other threads have no
           `context()`, so hand it to them. A method of `self` works on a copy of the actor.
-          `sys.exit` fails the attempt, even with code 0. All processes that the function has
-          started end with its own, unless they belong to another user.
+          `sys.exit` fails the attempt, even with code 0, so a handler that should save and then
+          resume ends in `os._exit(1)`. All processes that the function has started end with its
+          own, unless they belong to another user.
+          If the class is deployed as a pickle, the function can itself pickle only the code of
+          modules that Ray's workers can import, and not that of the main program. A forked child
+          then runs the deployed code, and a spawned one imports the module's file.
         - `ray_options`: the options of that process, as for a Ray actor: `{"num_gpus": 1}`. By
           default it reserves at most 0.1 CPU, and on one machine nothing. If Ray rejects
           them, or cannot build their `runtime_env`, the attempt fails with `InvalidArgument`. A
           `runtime_env` cannot upload a local folder here: pass such a `working_dir` to `ray.init`.
+          The attempt also fails with `InvalidArgument` if its placement group is removed, before or
+          while it runs. A task's `remote` then fails with `TaskPlacementGroupRemoved`.
         """
         times = {
             "timeout_s": timeout_s,

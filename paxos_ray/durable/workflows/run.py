@@ -87,7 +87,8 @@ class Run(Identified, Generic[R]):
 
     A failed run is kept until it is retried or deleted, or for `keep_failed_runs_s`, with its
     children and the idempotency keys of its unfinished steps. But a periodic timer keeps only its
-    latest 100 failed runs, or fewer once the group's timers have 10,000 of them."""
+    latest 100 failed runs, or fewer once the group's timers have 10,000 of them. A run that
+    was retried still counts among these."""
 
     __slots__ = ("_actor", "_client", "_owner", "group", "id", "key")
 
