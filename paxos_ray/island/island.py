@@ -269,7 +269,7 @@ class Island(IslandActors):
             self._control.ask("renew", with_grace(deadline), old_ids)
             return self._control.progress(with_grace(deadline), news)
 
-        task = f"island {self.name!r}: {len(old_ids)} citizens renewed"
+        task = f"renewal of island {self.name!r}"
         renewed = self._control.await_target(
             task, current.target, timeout_s, progress, poll, deadline
         )
