@@ -4,6 +4,10 @@ watches.
 
 An answer says where its events start and end, so that late and repeated answers can be told from
 those that leave a gap.
+
+A reader's first choice is in the majority, since the other citizens get the log in batches, tens of
+milliseconds later. It leaves that choice if a call fails or the events are trimmed there, which a
+burst of work can cause. So it later tries the first choice again, less often each time that fails.
 """
 
 from __future__ import annotations
@@ -38,6 +42,7 @@ _SHORT_POLL_S = 0.005  # the same, for a watch whose time is up
 _ANSWER_TIMEOUT_S = 1.0  # how late an answer may be at first
 _STALLED_S = 3.0  # a citizen without new entries for this time may be cut off
 _CHECK_INTERVAL_S = 0.5
+_RETURN_DELAYS_S = 2.0, 300.0  # the first and the longest wait for a return to the first choice
 
 
 class EventSource(Protocol):
@@ -100,12 +105,14 @@ class EventReader:
         self._directory = CitizenDirectory(client.link)
         self._preferred: str | None = None  # the citizen to call if possible
         self._unchanged: dict[str, tuple[Position, float]] = {}  # last position, and since when
-        self._outdated = False  # a citizen was lost: find the present ones
+        self._outdated = False  # find the present citizens, and choose among them again
         self._finding = False
         self._locating = False
         self._not_before = 0.0
         self._patience = Patience(_ANSWER_TIMEOUT_S + LONG_POLL_S)
         self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
+        self._return_backoff = Backoff(*_RETURN_DELAYS_S)
+        self._return_at: float | None = None  # when to try the first choice again
 
     def add(self, buffer: EventBuffer) -> None:
         """Fetch events for this buffer until it is closed."""
@@ -236,12 +243,23 @@ class EventReader:
         upto, now = max(answer.upto for answer in found), time.monotonic()
         if self.prefers_leader and upto.government > self._government:
             self._outdated = True
+        self._plan_return(id, now)
         before, since_s = self._unchanged.get(id, (None, now))
         if not idle or before != upto:
             self._unchanged[id] = upto, now
         elif now - since_s > _STALLED_S:
             self._unchanged[id] = upto, now
             self._start(self._check_progress(id, upto))
+
+    def _plan_return(self, id: str, now: float) -> None:
+        """This citizen has answered. If it is only a fallback, have `_find` leave it in a while."""
+        if id in self._first_choice or not self._first_choice:
+            self._return_backoff.reset()
+        elif self._return_at is None:
+            self._return_at = now + self._return_backoff.next_s()
+        elif now >= self._return_at:
+            self._return_at = None
+            self._outdated = True
 
     async def _check_progress(self, id: str, upto: Position) -> None:
         """This citizen has had no new events or log entries for a while: it may be cut off from the
@@ -321,12 +339,8 @@ class EventReader:
                 majority, self._government = government.majority, government.position.government
                 self._first_choice = majority[:1] if self.prefers_leader else majority[1:]
                 self._citizens = (*government.parliament, *government.constituents)
-                if (
-                    self._directory.available(self._first_choice)
-                    and self._preferred is not None
-                    and self._preferred not in self._first_choice
-                ):
-                    self._unassign(self._preferred)  # it was only a fallback
+                if self._directory.available(self._first_choice):
+                    self._leave_fallbacks()
             else:
                 self._citizens = await self._directory.ids()
             if not self._directory.available(self._citizens):
@@ -335,6 +349,15 @@ class EventReader:
                 self._search(await self._directory.ids())
         finally:
             self._finding = False
+
+    def _leave_fallbacks(self) -> None:
+        """Have citizens chosen again for the buffers that are not at a first choice, unless they
+        are looking for trimmed events."""
+        if self._preferred not in self._first_choice:
+            self._preferred = None
+        for buffer in self._buffers:
+            if buffer.citizen not in self._first_choice and not buffer.search.active:
+                buffer.citizen = None
 
     def _search(self, all_ids: Sequence[str]) -> None:
         """For buffers whose next events all known citizens have trimmed, choose others that may

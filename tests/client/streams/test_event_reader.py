@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 
 from paxos_ray import IslandShutDown
+from paxos_ray.client import citizen_directory
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.client.streams import event_reader as module
@@ -135,6 +137,40 @@ def test_a_reader_that_prefers_the_leader_follows_it_to_the_next_government() ->
     top[0] = Position(2, 0)
     until(lambda: called[-1] == "b")
     buffer.close()
+
+
+@pytest.mark.parametrize("fault", [trimmed, absent, dies])
+@pytest.mark.parametrize(("prefers_leader", "first_choice"), [(True, "a"), (False, "b")])
+def test_a_reader_returns_to_its_first_choice(
+    fault: Callable[..., Any], prefers_leader: bool, first_choice: str, monkeypatch
+) -> None:
+    """The other citizens may have each event much later."""
+    monkeypatch.setattr(citizen_directory, "AVOID_S", 0.2)
+    monkeypatch.setattr(module, "_RETURN_DELAYS_S", (0.01, 0.01))
+    seats = {"majority": ("a", "b"), "parliament": ("a", "b", "c"), "constituents": ()}
+    progress = SimpleNamespace(government=SimpleNamespace(position=BEGAN, **seats))
+    answered = []
+
+    def citizen(id: str) -> Process:
+        def watch(*_: Any) -> bytes:
+            if id == first_choice and not answered:
+                return fault()
+            time.sleep(0.005)
+            answered.append(id)
+            return seal([(AVAILABLE, (), BEGAN, BEGAN)])
+
+        return Process(watch=watch)
+
+    relay = coordinator(progress=lambda: progress, holders=lambda *_: seats["parliament"])
+    reader = EventReader(Client(relay, **{id: citizen(id) for id in seats["parliament"]}))
+    reader.prefers_leader = prefers_leader
+    buffer = EventBuffer("lock", None, BEGAN, 1_000)
+    reader.add(buffer)
+    try:
+        until(lambda: answered[-5:] == [first_choice] * 5)
+    finally:
+        buffer.close()
+    assert answered[0] != first_choice
 
 
 def test_events_that_all_citizens_have_trimmed_are_gone() -> None:
