@@ -66,7 +66,8 @@ class PageSource:
 
     def __init__(self, database: Path, descriptor: int) -> None:
         self.is_whole = False
-        """Whether the last move was complete, so that the file is valid without its journal."""
+        """Whether a copy can do without the journal: the last move was complete, and has brought
+        the file's current id."""
         self._wal = Path(f"{database}-wal")
         self._descriptor = descriptor
         self._lock = threading.Lock()

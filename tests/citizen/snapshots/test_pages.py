@@ -113,6 +113,13 @@ def raising(error):
     return fail
 
 
+def test_the_pages_of_a_donor_that_was_just_launched_are_not_followed_by_all_rows(join):
+    join.restart_donor()
+    join.donor.file.change_id()
+    join.run()
+    assert join.page_bytes and not join.row_bytes
+
+
 def test_pages_that_change_are_sent_again_and_the_journal_stays_empty(join):
     def change():
         join.change()
