@@ -62,12 +62,13 @@ class Bridge:
         self._of_host.setdefault(original, copy)
         _originals[copy] = original
 
-    def in_place_of(self, replaced: Any, fake: Any) -> Any:
+    def in_place_of(self, replaced: Any, fake: Any, name: str) -> Any:
         """The value that a host gets for a patch. It has the name of the function that it replaces,
-        so that a run's journal fits with the patch and without."""
+        so that a run's journal fits with the patch and without. If it replaces no function, it has
+        this `name`, or else that of the fake."""
         if issubclass(type(fake), type | ModuleType):
             return self.to_host(fake)
-        return self.proxy(fake, replaced.__name__ if type(replaced) is FunctionType else "")
+        return self.proxy(fake, replaced.__name__ if type(replaced) is FunctionType else name)
 
     def proxy(self, fake: Any, name: str = "") -> _Proxy:
         """An object that passes all its uses on to a mock or another fake."""

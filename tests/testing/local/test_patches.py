@@ -123,6 +123,14 @@ def test_a_mock_can_be_a_step(shop, actor, detached):
     notify.assert_awaited_once()
 
 
+def test_a_mocked_step_keeps_the_name_of_its_function(island, actor):
+    with mock.patch("patched_shop.charge", return_value="paid") as charge:
+        ann = actor()
+        with island.kill_at("charge"):
+            assert ann.order.start(False).result(SOON_S) == ("paid", "real")
+    assert charge.call_count == 2
+
+
 def test_a_step_can_return_a_mock(actor):
     with mock.patch("patched_shop.charge") as charge:
         assert actor().order.start(False).result(SOON_S) == (charge.return_value, "real")
