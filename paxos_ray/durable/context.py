@@ -135,6 +135,11 @@ class ActorContext(CallingContext):
                 )
             if name in ("checkpoint", "last_checkpoint", "retry_after"):
                 raise AttributeError(f"{name!r} is for the steps of a workflow")
+            if name == "sleep":
+                raise AttributeError(
+                    "the context has no 'sleep': use `await asyncio.sleep(seconds)`, which "
+                    "survives a crash in a workflow"
+                )
             raise AttributeError(
                 f"the context of a durable actor has no {name!r}. Unlike those of a replicated "
                 "class, its methods publish no events, and use random numbers and uuid4 directly"

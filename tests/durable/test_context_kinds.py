@@ -44,6 +44,10 @@ class Durable:
         context(kind)
 
     @paxos_ray.workflow
+    async def nap(self) -> None:
+        await context().sleep(1)
+
+    @paxos_ray.workflow
     async def work(self) -> list[list[str]]:
         return [accepted_kinds(), await paxos_ray.step(accepted_kinds)]
 
@@ -63,6 +67,11 @@ def test_the_error_names_both_kinds(island: LocalIsland) -> None:
         actor.expect(RunContext)
     with pytest.raises(paxos_ray.InvalidArguments, match="takes a class"):
         actor.expect("actor")
+
+
+def test_a_context_says_how_to_sleep(island: LocalIsland) -> None:
+    with pytest.raises(AttributeError, match=r"await asyncio\.sleep"):
+        island.actors("all", Durable)[1].nap()
 
 
 def test_below_its_level_a_kind_fails_as_on_older_citizens() -> None:
