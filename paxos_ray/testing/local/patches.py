@@ -156,7 +156,7 @@ class _HostedCode:
         if value is not ABSENT:
             own = vars(copy.target) if isinstance(copy.target, type) else copy.target
             replaced = copy.replaced.setdefault(name, own.get(name, ABSENT))
-            # A mock that was deployed has hidden the function, whose name is usually the variable's.
+            # A deployed mock has hidden the function, whose name is usually the variable's.
             is_deployed_mock = is_mock(original.deployed.get(name))
             stand_in = self._bridge.in_place_of(replaced, value, name if is_deployed_mock else "")
             self._assign(copy.target, name, stand_in)
