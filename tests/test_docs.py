@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import re
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -36,9 +37,8 @@ def resolves(name: str) -> bool:
     """Whether a dotted name like `paxos_ray.a.b` is a module, or an attribute of one."""
     module, _, attribute = name.rpartition(".")
     try:
-        return hasattr(importlib.import_module(module), attribute) or bool(
-            importlib.import_module(name)
-        )
+        # A module is not imported, since it may need an extra.
+        return hasattr(importlib.import_module(module), attribute) or bool(find_spec(name))
     except ImportError:
         return False
 
