@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib
 import re
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -37,10 +36,11 @@ def resolves(name: str) -> bool:
     """Whether a dotted name like `paxos_ray.a.b` is a module, or an attribute of one."""
     module, _, attribute = name.rpartition(".")
     try:
-        # A module is not imported, since it may need an extra.
-        return hasattr(importlib.import_module(module), attribute) or bool(find_spec(name))
-    except ImportError:
-        return False
+        return hasattr(importlib.import_module(module), attribute) or bool(
+            importlib.import_module(name)
+        )
+    except ModuleNotFoundError as error:
+        return not str(error.name).startswith("paxos_ray")  # it exists, but needs an extra
 
 
 def table(text: str, heading: str) -> list[list[str]]:
