@@ -38,6 +38,7 @@ from paxos_ray.wire.errors import (
     StorageError,
     TimedOut,
     UpgradeNeeded,
+    level_of_caller,
 )
 from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Node
@@ -62,9 +63,9 @@ def check_cluster(settings: Settings, target: TargetSize) -> None:
         text = (
             f"an island of {count}: one death can lose data or stop writes; launch at least three"
         )
-        warnings.warn(text, FewCitizens, stacklevel=3)
+        warnings.warn(text, FewCitizens, stacklevel=level_of_caller())
     elif (len(nodes) > 1 or settings.label_selector) and not placement.survives_node_loss(voters):
-        warnings.warn(_describe_sharing(voters, nodes), SharedNodes, stacklevel=3)
+        warnings.warn(_describe_sharing(voters, nodes), SharedNodes, stacklevel=level_of_caller())
 
 
 def check_releases(client: Client, deadline: Deadline) -> None:
@@ -199,20 +200,20 @@ def check_storage_directories(
         )
         if 2 * sharing > len(usable):
             raise StorageError(storage, text)
-        warnings.warn(f"{storage}: {text}", SharedDisk, stacklevel=5)
+        warnings.warn(f"{storage}: {text}", SharedDisk, stacklevel=level_of_caller())
     if len(usable) == 1:
         warnings.warn(
             "all citizens store their files on the disk of one node: losing that disk loses the "
             "island",
             SharedDisk,
-            stacklevel=5,
+            stacklevel=level_of_caller(),
         )
     in_containers = sorted(
         {node.address for node, directory in usable.items() if directory.kind in CONTAINER}
     )
     if in_containers:
         text = f"{IN_CONTAINER}: {storage} on {', '.join(in_containers)}. Use a volume"
-        warnings.warn(text, NotStored, stacklevel=5)
+        warnings.warn(text, NotStored, stacklevel=level_of_caller())
 
 
 def _check_directory(directory: str, settings: Settings) -> None:

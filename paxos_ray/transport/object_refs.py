@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import sys
 import warnings
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -27,7 +26,7 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import OBJECT_REF_MARK, RAY_CLIENT_MARK
-from paxos_ray.wire.errors import RayNotInitialised, TimedOut
+from paxos_ray.wire.errors import RayNotInitialised, TimedOut, level_of_caller
 
 advice = "pass its value, `ray.get(reference)`, or the reference itself as an argument"
 
@@ -102,7 +101,7 @@ def warn_of_nested(what: str, packed: bytes, args: Any, kwargs: dict[str, Any]) 
         f"{what} is given ObjectRefs inside its arguments: {listed}. They are not resolved there, "
         f"and their values are lost when the process that owns them ends: {advice}"
     )
-    warnings.warn(text, NestedObjectRef, stacklevel=_stack_level())
+    warnings.warn(text, NestedObjectRef, stacklevel=level_of_caller())
 
 
 def places_of(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[str]:
@@ -197,15 +196,6 @@ def _translate_error(error: Exception, limit_s: float | None) -> Exception:
             "the call was not made"
         )
     return error if isinstance(error, (TimedOut, RayNotInitialised)) else ArgumentFailed(error)
-
-
-def _stack_level() -> int:
-    """How many calls above `warn_of_nested` the code is that called this package."""
-    depth, frame = 1, sys._getframe(1)  # noqa: SLF001 - Python has no public name for it
-    own = __name__.partition(".")[0]
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(own):
-        depth, frame = depth + 1, frame.f_back
-    return depth
 
 
 keep_names(__name__)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from os import PathLike
 
 from paxos_ray.core.errors import InvalidArgument as InvalidArgument
@@ -251,6 +252,16 @@ class NotDeterministic(UserWarning):
     the citizens' states may diverge. The message names each method and line.
 
     On a test island, it is also the error of a run whose workflow is not deterministic."""
+
+
+def level_of_caller() -> int:
+    """The `stacklevel` at which a warning of the calling function names the line that has called
+    this package."""
+    depth, frame = 1, sys._getframe(1)  # noqa: SLF001 - Python has no public name for it
+    own = __name__.partition(".")[0]
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(own):
+        depth, frame = depth + 1, frame.f_back
+    return depth
 
 
 def error_line(error: BaseException, index: int = 0) -> str:

@@ -51,8 +51,9 @@ def exported(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 def test_the_metrics_follow_the_activity_of_an_island(
     cluster: str, name: str, tmp_path: Path, exported: dict[str, Any]
 ) -> None:
-    with pytest.warns(SharedDisk):
+    with pytest.warns(SharedDisk) as warned:
         island = launch(name, storage=str(tmp_path))
+    assert {each.filename for each in warned if each.category is SharedDisk} == {__file__}
     exporter, totals = Exporter(name), Totals()
     queue: Any = SimpleNamespace(answered={messages.WRITE: 7, messages.READ: 2})
     meter: Any = SimpleNamespace(write_s=[0.1, 0.3, 0.2])
