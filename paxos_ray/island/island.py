@@ -27,6 +27,7 @@ from paxos_ray.wire.errors import (
     IslandShutDown,
     NotAdmitted,
     NotEnoughCitizens,
+    RayNotInitialised,
     TimedOut,
     shut_down_error,
 )
@@ -503,7 +504,17 @@ def attach(name: str, *, secret: str | bytes | None = None) -> Island:
     credentials = credentials_of(name, secret)
     if (embedded := embedded_islands.get(name)) is not None:
         return embedded(secret)
-    return attach_on_ray(name, credentials)
+    try:
+        return attach_on_ray(name, credentials)
+    except RayNotInitialised as error:
+        from paxos_ray.local.stand_ins import stand_in_for
+
+        if stand_in_for(name) or stand_in_for(None):
+            error.add_note(
+                "attach does not find a test island. In the test, replace it: "
+                'monkeypatch.setattr(paxos_ray, "attach", lambda *args, **options: island)'
+            )
+        raise
 
 
 def attach_on_ray(name: str, credentials: Credentials) -> Island:

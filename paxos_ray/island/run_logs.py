@@ -12,6 +12,7 @@ from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.workflows.log_sources import REPLAY_SUFFIX, read_log_sources
 from paxos_ray.durable.workflows.log_sources import LogSource as LogSource
 from paxos_ray.durable.workflows.log_sources import LogSources as LogSources
+from paxos_ray.durable.workflows.processes import EMBEDDED_NODE
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.values.reprs import last_exception
@@ -67,6 +68,9 @@ class _Node:
 
     def read(self, source: LogSource, mark: str | None) -> Iterator[LogPart]:
         """After one failure, the node is not asked again."""
+        if source.process.address == EMBEDDED_NODE:
+            yield LogPart(source, None, [], "it had embedded the island, and kept its own logs")
+            return
         try:
             if not self._failure:
                 yield from self._pages(source, mark)

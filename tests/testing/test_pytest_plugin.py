@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -56,3 +57,10 @@ def test_pytest_does_not_rewrite_the_installed_package(run: str, tmp_path: Path)
         check=False,
     )
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_attach_says_why_it_misses_the_fixture(paxos_island, monkeypatch) -> None:
+    without_ray = mock.Mock(side_effect=paxos_ray.RayNotInitialised("call ray.init()"))
+    monkeypatch.setattr("paxos_ray.island.island.attach_on_ray", without_ray)
+    with pytest.raises(paxos_ray.RayNotInitialised, match="does not find a test island"):
+        paxos_ray.attach("any name")

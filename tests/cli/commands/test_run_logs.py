@@ -8,12 +8,14 @@ import os
 import signal
 import sys
 from logging.config import dictConfig
+from types import SimpleNamespace
 
 import pytest
 import ray
 
 import paxos_ray
 from paxos_ray import context, step, workflow
+from paxos_ray.durable.workflows.processes import EMBEDDED_NODE, Process
 from paxos_ray.island import run_logs
 from paxos_ray.transport.ray_internals import log_directory
 from tests.support.soon import SOON_S, until
@@ -151,3 +153,10 @@ def test_all_that_a_step_writes_is_found_also_after_a_restore(name, cluster, pro
     for text in ("\nprinted\n", "by loguru\n", "by structlog", "basic: first\n", "by dictConfig\n"):
         assert out.count(text) == 1
     assert "x1b" not in out and "1 of 2" not in out
+
+
+def test_the_logs_from_before_a_move_to_ray_are_those_of_the_program():
+    host = run_logs.LogSource._make([None] * len(run_logs.LogSource._fields))
+    found = SimpleNamespace(mark="", sources=[host._replace(process=Process(EMBEDDED_NODE, 7))])
+    (part,) = run_logs.read_logs(found, with_replays=False, timeout_s=SOON_S)
+    assert "embedded the island" in part.missing
