@@ -68,7 +68,7 @@ def plan_alone(name: str, directory: Path, files: Sequence[StoredCitizen]) -> Re
             f"island {name!r} cannot be embedded, because it could then run twice: {doubt}. Start "
             f"it on Ray with paxos_ray.launch({name!r}, storage={storage!r}). To bring it into one "
             "process, take a backup there, and pass that to embed as from_backup, with hold=False "
-            "and another folder. To begin afresh instead, delete this one",
+            "and another folder. If you no longer need its data, shut it down and delete this one",
         )
     return plan
 
