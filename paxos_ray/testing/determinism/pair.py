@@ -69,6 +69,7 @@ class Pair:
         self._lock = threading.RLock()
         self._calls = -1
         self._renewals = 0
+        self._renewal_due = RENEWED_EVERY  # a number of calls. If that call is a query, it waits
         self._failed: Exception | None = None
         self._due: int | None = None
         self._digests: dict[str, str] = {}
@@ -100,7 +101,8 @@ class Pair:
                     break
                 session.name = None
             session.last += 1
-            if self._calls and self._calls % RENEWED_EVERY == 0:
+            if self._calls >= self._renewal_due:
+                self._renewal_due = self._calls + RENEWED_EVERY
                 self.renew()
             return replies[-1]
 

@@ -128,6 +128,10 @@ class Strange:
         self.total += n
         return self.total
 
+    @paxos_ray.query
+    def read(self) -> int:
+        return self.total
+
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.total = min(state["total"], 3)
 

@@ -205,6 +205,12 @@ def test_a_snapshot_that_restores_another_state_is_found() -> None:
     assert (caught.call, caught.path) == (RENEWED_EVERY, ".total")
 
 
+def test_queries_do_not_use_up_the_checks_of_the_snapshot() -> None:
+    strange = twice(Strange)
+    caught = until_diverged(lambda n: strange.add(1) if (n + 1) % RENEWED_EVERY else strange.read())
+    assert "saved and restored" in caught.what
+
+
 @pytest.mark.slow
 def test_flaws_of_a_large_object_are_found_immediately() -> None:
     for method, error in (("lock", CannotSnapshot), ("writes", QueryWrites)):
