@@ -2,9 +2,9 @@
 logs of others (`storage.kept_log`), instead of dropping its large state.
 
 The Legislator is not given the messages that would make it begin its log anew. So for the island
-this citizen is still away, and delays nobody. Meanwhile it asks a donor for the requests that the
-donor's Legislator would have sent if its log were longer, and receives them like any others. So the
-entries are stored, applied, checkpointed and trimmed as always, and a kill loses no progress.
+this citizen is still away, and delays no commit. Meanwhile it asks a donor for the requests that
+the donor's Legislator would have sent if its log were longer, and receives them like any others. So
+the entries are stored, applied, checkpointed and trimmed as always, and a kill loses no progress.
 """
 
 from __future__ import annotations

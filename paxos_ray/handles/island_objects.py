@@ -176,8 +176,9 @@ class IslandObjects:
         return handles.Handle(self._client, name, about)
 
     def objects(self, timeout_s: Duration = 120.0) -> dict[str, str]:
-        """All objects of the island, as a dict from name to kind. The kind is `"counter"`,
-        `"lock"`, …, or the name of the deployed class. Raises `TimedOut`."""
+        """The objects of the island, as a dict from name to kind. The kind is `"counter"`,
+        `"lock"`, …, or the name of the deployed class. Large maps and shares are not listed under
+        their own names. Raises `TimedOut`."""
         return handles.list_objects(self._client, seconds("timeout_s", timeout_s))
 
     def retire(self, name: str) -> None:
@@ -243,7 +244,7 @@ class IslandObjects:
 
     def share(self, name: str, partitions: int, *, timeout_s: Duration = 30.0) -> handles.Share:
         """This process's share of `partitions` numbered partitions of work, which are spread evenly
-        over all processes that make this call: see `Share`.
+        over all processes that have asked for `mine`: see `Share`.
 
         Raises `ConfiguredOtherwise` if others have given another number of partitions; `TimedOut`,
         `NoQuorum`, `InvalidArgument`."""

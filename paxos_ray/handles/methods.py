@@ -72,8 +72,8 @@ class Method(Identified, Generic[T]):
 
     - `"linearizable"`, the default: all writes acknowledged before the call, to any client. The
       leader answers.
-    - `"session"`: everything this process has seen in earlier answers, to reads and writes. Any
-      citizen that has applied that much answers.
+    - `"session"`: everything this process has seen in earlier answers of objects, to reads and
+      writes. Any citizen that has applied that much answers.
     - `"eventual"`: possibly stale state. Any citizen answers without waiting, even if there is no
       majority.
     """

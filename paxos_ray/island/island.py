@@ -227,8 +227,9 @@ class Island(IslandActors):
         self._control.set_target("autoscale", current.target, deadline, autoscale)
 
     def renew(self, *, timeout_s: Duration = 600.0, progress: bool | None = None) -> Government:
-        """Replace all processes of the island by new ones, which run the paxos_ray that is now
-        installed on their nodes. Return the government when that is done.
+        """Replace the island's processes by new ones, which run the paxos_ray that is now
+        installed on their nodes. Detached steps and singletons go on as they are. Return the
+        government when that is done.
 
         Citizens are replaced one at a time, the leader last: each one leaves after a new citizen
         has caught up. Then the coordinator and its deputy are restarted. Clients only notice two

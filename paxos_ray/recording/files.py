@@ -1,8 +1,9 @@
 """The files of records: JSON Lines with checksums, which are only appended to.
 
 The first line is the header: the format's name and version, and the options of the Legislator.
-Each line ends with a checksum (CRC-32) of the file up to there. So the first line that was changed,
-lost, doubled or moved is found. If the writer is killed, at most the last line is cut off.
+Each line ends with a checksum (CRC-32) of the contents of all lines so far. So the first line that
+was changed, lost, doubled or moved is found. If the writer is killed, at most the last line is cut
+off.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class Unrecordable(PaxosError, TypeError):
 
 
 def seal(content: bytes, checksum: int) -> tuple[bytes, int]:
-    """The end of a line with this content, and the checksum of the file up to there.
+    """The end of a line with this content, and the checksum of all contents so far.
 
     `content` is the line without its closing brace, `checksum` the checksum before it."""
     checksum = crc32(content, checksum)

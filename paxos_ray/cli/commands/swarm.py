@@ -114,10 +114,10 @@ def swarm(
     if the failure only shows at a client or the coordinator. With --json, the JSON is on standard
     output, and everything else on standard error.
 
-    The workloads actors, workflows, limits, admission and starts test the hosts and callers of
-    durable actors, on an island that is one atomic log. Their schedules are short, and are neither
-    shrunk nor recorded. The workload stored runs the first three with a second replica, which has
-    its tables in a state file.
+    The workloads actors, workflows, limits, pinned, retention, admission and starts test the hosts
+    and callers of durable actors, on an island that is one atomic log. Their schedules are short,
+    and are neither shrunk nor recorded. The workload stored runs the first five with a second
+    replica, which has its tables in a state file.
     """
     try:
         chosen_seeds = parse_seeds(seeds)

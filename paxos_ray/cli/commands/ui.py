@@ -34,7 +34,7 @@ def ui(
     """Show live islands, or a recorded run, in a browser.
 
     The live page shows each island's health, replicas, charts, events and objects. It only reads.
-    A recorded run opens on its first incident: step through it, and click on a message to read it.
+    A recorded run opens on its first failure: step through it, and click on a message to read it.
 
     The page is served to browsers on this machine only, and its address has a token. From another
     machine, forward any port to it, for example with ssh -L. The command runs until Ctrl-C.

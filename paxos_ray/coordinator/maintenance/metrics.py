@@ -1,7 +1,7 @@
 """Metrics of an island, in Ray's own: Prometheus finds them where it finds Ray's.
 
-They come from the coordinator's regular survey, see `polling`. After its restart, counters begin at
-0 again, except for that of failures, which is part of the state.
+They come from the coordinator's regular survey, see `polling`. After its restart, the counters that
+it keeps itself begin at 0 again. Those of citizens, of hosts and of the state go on.
 """
 
 from __future__ import annotations

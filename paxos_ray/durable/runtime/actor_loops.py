@@ -34,8 +34,8 @@ MAX_KEPT_LOOPS: Final = 1_000
 Further ones make their transient values again in each `async` turn."""
 
 _TASK_WARNING: Final = (
-    "has returned before one of its asyncio tasks, which stops running. Await the task, or do the "
-    "work in a message or a timer"
+    "has returned before one of its asyncio tasks, which is cancelled or left paused. Await the "
+    "task, or do the work in a message or a timer"
 )
 
 

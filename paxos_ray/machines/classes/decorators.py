@@ -89,8 +89,9 @@ def replicated(
     from outside. Use `paxos_ray.context()` instead.
 
     The pickled arguments of one call may have `argument_bytes` bytes. With `checks_first` you
-    promise that a method that raises has changed nothing. Then no copy of the state is kept to undo
-    it, which saves time if the state has many megabytes. Raises `InvalidClass`.
+    promise that a method that raises has changed nothing. Then a failed call is not undone from a
+    copy of the state, and `CannotSnapshot` and `QueryWrites` are not checked. That saves time if
+    the state has many megabytes. Raises `InvalidClass`.
 
     A method must not catch `RecursionError`: if it runs out of stack, it is called again with a
     larger stack. Methods named `call` or `watch` are reached through `Handle.call`.
