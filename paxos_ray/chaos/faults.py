@@ -95,7 +95,7 @@ def scale(target: Target, strike: Strike, undo: Undo) -> str:
     """Add or remove one or two citizens for a while. An island that cannot shrink grows instead,
     and vice versa."""
     base, by = target.population, 1 + strike.pick(2)
-    undo(_scale_to, target, base)
+    undo(_scale_back, target)
     refused: list[str] = []
     for citizens in (base + by, base - by) if strike.part == "up" else (base - by, base + by):
         try:
@@ -105,6 +105,12 @@ def scale(target: Target, strike: Strike, undo: Undo) -> str:
         else:
             return f"scaled from {base} to {citizens}"
     raise FaultSkipped("; ".join(refused))
+
+
+def _scale_back(target: Target) -> None:
+    _scale_to(target, target.population)
+    if target.autoscale is not None:  # `scale` has ended that
+        target.island.autoscale(target.autoscale)
 
 
 def _scale_to(target: Target, citizens: int) -> None:

@@ -128,7 +128,9 @@ class Chaos:
         self._plan = plan
         self._progress = says
         self._name = f"chaos-{secrets.token_hex(3)}"
-        self._target = Target(island, island.status().population, plan.driver)
+        status = island.status()
+        self._target = Target(island, status.population, plan.driver)
+        self._target.autoscale = status.autoscale
         faults.check(plan.kinds, self._target)
         says("waiting until the island is complete")
         problem = self._target.await_recovery(HEAL_S)

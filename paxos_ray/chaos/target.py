@@ -21,6 +21,7 @@ from paxos_ray.island.status import CitizenStatus, IslandStatus
 from paxos_ray.retry import Deadline
 from paxos_ray.system import command_line
 from paxos_ray.wire.errors import IslandError
+from paxos_ray.wire.settings import Autoscale
 
 T = TypeVar("T")
 
@@ -47,6 +48,8 @@ class Target:
     of their hosts that were killed or frozen, which the island must replace."""
 
     accounts: Actors[Any] | None = None
+    autoscale: Autoscale | None = None
+    """The rules that the island had when the run began."""
 
     def __init__(self, island: Island, population: int, driver: Driver | None = None) -> None:
         self.island = island

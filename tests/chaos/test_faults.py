@@ -19,7 +19,7 @@ from paxos_ray.chaos.target import Target, kill
 from paxos_ray.durable.status import HostStatus
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus, IslandStatus, NodeStatus
 from paxos_ray.wire.errors import NotEnoughCitizens, TimedOut
-from paxos_ray.wire.settings import Limits
+from paxos_ray.wire.settings import Autoscale, Limits
 
 SEATS = ("leader", "majority", "majority", "minority", "minority", "constituent")
 
@@ -46,7 +46,10 @@ class FakeIsland:
     name = "shop"
 
     def __init__(self) -> None:
-        self.scaled: list[int] = []
+        self.scaled: list[Any] = []
+
+    def autoscale(self, rules: Autoscale, **_: Any) -> None:
+        self.scaled.append(rules)
 
     def scale(self, citizens: int, **_: Any) -> None:
         self.scaled.append(citizens)
@@ -189,6 +192,14 @@ def test_the_island_scales_and_comes_back_to_its_size() -> None:
     target.undo.close()
     assert target.begin("scale", "down") == "scaled from 3 to 4"
     assert target.island.scaled == [5, 3, 2, 4]
+
+
+def test_an_island_that_scales_by_itself_gets_its_rules_back() -> None:
+    target = FakeTarget(status())
+    target.autoscale = rules = Autoscale(3, 7, 100)
+    target.begin("scale", "up", 0.9)
+    target.undo.close()
+    assert target.island.scaled == [5, 3, rules]
 
 
 class FakeAccounts:
