@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from types import FrameType
 from typing import NoReturn
 
@@ -104,7 +105,7 @@ def until_pipe_closes() -> Iterator[None]:
         yield
         return
     done = threading.Event()
-    before = signal.signal(signal.SIGPIPE, _on_sigpipe)
+    before = signal.signal(signal.SIGPIPE, partial(_on_sigpipe, output))
     watcher = threading.Thread(target=_watch_pipe, args=(output, done), name="reader", daemon=True)
     watcher.start()
     try:
@@ -116,16 +117,21 @@ def until_pipe_closes() -> Iterator[None]:
 
 
 def _watch_pipe(output: int, done: threading.Event) -> None:
-    poll = select.poll()
-    poll.register(output, 0)  # errors are always reported
     while not done.is_set():
-        if poll.poll(_POLL_INTERVAL_MS):
+        if _is_closed(output, _POLL_INTERVAL_MS):
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGPIPE)
             return
 
 
-def _on_sigpipe(number: int, frame: FrameType | None) -> NoReturn:
-    raise BrokenPipeError(errno.EPIPE, "the output pipe was closed")
+def _is_closed(output: int, wait_ms: int) -> bool:
+    poll = select.poll()
+    poll.register(output, 0)  # errors are always reported
+    return bool(poll.poll(wait_ms))
+
+
+def _on_sigpipe(output: int, number: int, frame: FrameType | None) -> None:
+    if _is_closed(output, 0):  # a write to a closed socket causes this signal, too
+        raise BrokenPipeError(errno.EPIPE, "the output pipe was closed")
 
 
 def wait_interruptibly(wait: Callable[[float], bool]) -> None:

@@ -191,3 +191,20 @@ def answered(*arguments: str, answer: str, code: int) -> str:
         assert ran.wait(60) == code
     os.close(user)
     return " ".join(output.split())
+
+
+def test_another_broken_pipe_is_not_taken_for_that_of_the_output() -> None:
+    """As when the program of an embedded island ends while a command follows its log."""
+    code = """
+import os
+from paxos_ray.cli.signals import until_pipe_closes
+
+reads, writes = os.pipe()
+os.close(reads)
+with until_pipe_closes():
+    try:
+        os.write(writes, b"lost")
+    except BrokenPipeError as error:
+        print(error.strerror)
+"""
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "Broken pipe\n"
