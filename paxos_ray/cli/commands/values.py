@@ -35,7 +35,7 @@ Exact = Annotated[
     typer.Option(
         "--exact",
         help='Read values as JSON: 5, true, [1, "a"]. Types that JSON lacks are written as --json '
-        'prints them, such as {"tuple": [1, 2]}.',
+        'prints them, such as {"tuple": [1, 2]}. So is a dict: {"map": {"a": 1}}.',
     ),
 ]
 
