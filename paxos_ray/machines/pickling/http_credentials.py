@@ -28,7 +28,7 @@ _MASK: Final = "***"
 _MIN_SECRET_LENGTH: Final = 8  # a shorter one could be an ordinary part of a text
 
 _SECRET_NAME: Final = re.compile(
-    r"(?!.*(idempotency|page|continuation))"
+    r"(?!.*(idempotency|page(?!r)|continuation))"
     r".*(authorization|authentication|auth|cookie2?|key|token|jwt|secret|password|passphrase"
     r"|credentials?|signature|sig)",
     re.IGNORECASE,

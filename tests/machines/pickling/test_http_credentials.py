@@ -16,6 +16,7 @@ from paxos_ray import step, workflow
 from paxos_ray.machines.classes.results import raised, value_of
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.machines.pickling.exceptions import reduction
+from paxos_ray.machines.pickling.http_credentials import Redactor
 from tests.support.soon import SOON_S
 
 
@@ -205,3 +206,10 @@ def test_no_file_of_an_island_has_credentials(name, cluster, tmp_path):
     stored = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
     assert b"http://127.0.0.1/new?page=2" in stored
     assert_clean(stored)
+
+
+def test_only_the_token_of_a_page_is_kept() -> None:
+    headers = {"X-PagerDuty-Token": "a long secret", "X-Page-Token": "the second page"}
+    request = httpx.Request("GET", "http://127.0.0.1/", headers=headers)
+    error = httpx.ConnectError("a long secret, the second page", request=request)
+    assert Redactor(error).text(str(error)) == "***, the second page"
