@@ -6,6 +6,8 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 
 import paxos_ray
+from paxos_ray.embedding.server import EmbeddedServer
+from tests.support.soon import SOON_S, until
 
 
 class Order:
@@ -114,3 +116,14 @@ def test_serving_ends_with_a_shutdown(embed):
         assert not wait([serving], 0.1).done
         island.shutdown()
         assert serving.result(30) is None
+
+
+def test_a_stream_of_the_log_ends_with_its_island(embed, monkeypatch):
+    asked = []
+    real = EmbeddedServer.holders
+    monkeypatch.setattr(EmbeddedServer, "holders", lambda *args: asked.append(1) or real(*args))
+    island = embed()
+    with island.log(timeout_s=SOON_S) as stream:
+        until(lambda: len(asked) > 1)  # so the stream waits for new entries
+        island.shutdown()
+        assert [entry for entry in stream if entry.operations] == []

@@ -170,6 +170,8 @@ class LogReader:
             cursor.citizen = random.choice(candidates[:-1] or candidates)
         elif holders:
             await self._back_off()
+        else:
+            self._link.check()  # an island in this process still answers after its end
 
     def _drop(self, id: str) -> None:
         self._citizens.drop(id)
