@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray.cli.commands import quota
+from paxos_ray.cli.commands import islands, quota
 from tests.cli.statuses import HEALTHY
 
 FULL = replace(HEALTHY, state_bytes=2500, object_bytes={"[b]": 2500}, quota_bytes=2000, full=True)
@@ -22,6 +22,7 @@ def limits(monkeypatch: pytest.MonkeyPatch) -> list[int | None]:
     fake = SimpleNamespace(status=lambda **_: FULL, set_quota=lambda n, **_: limits.append(n))
     monkeypatch.setattr(quota.cluster, "running", nullcontext)
     monkeypatch.setattr(quota.secret, "attach", lambda _: fake)
+    monkeypatch.setattr(islands, "_with_needed_upgrade", lambda _, status: status)
     return limits
 
 
