@@ -192,9 +192,10 @@ class Actors(Messages, Generic[T]):
 
         It stops the actor's work as `delete` does with `force`. A repetition of an earlier call,
         message, start or signal has no effect, and raises `ActorErased`, even if the erasure has
-        cancelled that call. Any new one creates a new actor, so first stop whatever uses this one.
-        Runs of other actors are left alone, even if they are its children. The guide to erasing
-        says where copies stay.
+        cancelled that call. One that had failed has not used its idempotency key, and counts as
+        new. Any new one creates a new actor, so first stop whatever uses this one. Runs of other
+        actors are left alone, even if they are its children. The guide to erasing says where copies
+        stay.
 
         A large actor is erased over many entries of the log. If this is interrupted, or raises
         `TimedOut`, call it again. It also works while the island is held or full. Raises

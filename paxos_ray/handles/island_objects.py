@@ -119,8 +119,9 @@ class IslandObjects:
         gets the object, which has the new class and the old attributes. It changes the object, or
         returns another one. Like a replicated method, it must be deterministic.
 
-        Declared fields and members of enums are matched by name. If a value or a waiting timer does
-        not fit the new code, the upgrade is refused with `InvalidClass`, which names it.
+        Declared fields are matched by name, and so are members of enums whose values are simple,
+        like numbers or strings. If a value or a waiting timer does not fit the new code, the
+        upgrade is refused with `InvalidClass`, which names it.
 
         A warning is logged if the object goes back to a former class, unless `downgrade` is set,
         and if it has had a migration of this name. With `once`, the rules of durable actors apply

@@ -1,7 +1,7 @@
 """Turns exceptions into the problem details of RFC 9457.
 
 The text of an exception can have addresses, arguments or secrets. So a client gets it only if the
-application has named the exception's class.
+application has named the exception's class, or if it is an `HTTPException`.
 """
 
 from collections.abc import Mapping

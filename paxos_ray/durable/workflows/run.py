@@ -161,7 +161,7 @@ class Run(Identified, Generic[R]):
         return (await self.history_async()).steps
 
     def history(self) -> RunHistory:
-        """The run's status and steps, and also its timers, signals and replays. It needs neither
+        """The run's status and steps, and also its timers, signals and retries. It needs neither
         your classes nor a host."""
         return finish(self._blocking.history())
 
