@@ -47,8 +47,9 @@ def test_further_citizens_do_not_store_their_class_again(name: str) -> None:
     before = classes_of_citizens()
     island = launch(name, 3, progress=False)
     island.scale(4, progress=False)
-    # Coordinators that were forked from one process have the same copy.
-    assert 0 < classes_of_citizens() <= before + 1
+    # This process starts the first citizens, and the coordinator the fourth. Either may have stored
+    # its copy for an earlier test: coordinators that were forked from one process have the same.
+    assert 0 < classes_of_citizens() <= before + 2
 
 
 def test_a_first_date_waits_for_a_coordinator_that_was_killed(name: str) -> None:
