@@ -44,8 +44,9 @@ def ui(
             _serve_live(folders.islands, port)
         return
     paths = [_path(place) for place in places]
-    # Beside the folder of an island, its name is often that of the application's package, too.
-    is_island = folders.is_folder(address) and len(places) == 1
+    # The name of an island is often that of the application's package, too.
+    is_package = "/" not in places[0] and (paths[0] / "__init__.py").exists()
+    is_island = len(places) == 1 and (is_package or folders.is_folder(address))
     if all(path.exists() for path in paths) and not is_island:
         _serve("replay.html", replay_endpoints(paths), port)
     elif len(places) > 1 or "/" in places[0]:  # the name of an island has no slash
