@@ -69,7 +69,10 @@ class RecordingLock:
         from paxos_ray.recording.recorder import Recorder
 
         name = f"{safe_name(id)}.{safe_name(cookie)}"
-        starts = 1 + (sum(1 for _ in Path(directory).glob(f"{name}*")) if stored else 0)
+        earlier = Path(directory).glob(f"{name}*{SUFFIX}") if stored else ()
+        # An operator may have deleted some records, so their count is not the highest number.
+        numbers = [path.stem.removeprefix(name).lstrip(".") or "1" for path in earlier]
+        starts = 1 + max(map(int, filter(str.isdecimal, numbers)), default=0)
         path = Path(directory) / f"{name}{f'.{starts}' if starts > 1 else ''}{SUFFIX}"
         try:
             self._file = RecordFile(path)
