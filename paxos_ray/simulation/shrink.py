@@ -93,7 +93,8 @@ def shrink(
     schedule = make_schedule(plan=plan, kind=ScenarioWriter)
     schedule.run()
     world = schedule.world
-    assert isinstance(world, ScenarioWriter)
+    if not isinstance(world, ScenarioWriter):  # a schedule with disks has a world of its own
+        return Shrunk(seed, failure, without, 0, 0, None)
     commands, epilogue = world.commands, []
     needed: Needed = partial(_violating, failure, make)
     if failure == LivenessChecker.name:

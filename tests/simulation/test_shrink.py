@@ -15,9 +15,10 @@ from paxos_ray.simulation.scenario import parse, perform
 from paxos_ray.simulation.scenario.commands import Script
 from paxos_ray.simulation.scenario_writer import ScenarioWriter
 from paxos_ray.simulation.schedules.plan import SchedulePlan
-from paxos_ray.simulation.seeds import run_schedule, schedule_of
+from paxos_ray.simulation.seeds import Workload, run_schedule, schedule_of
 from paxos_ray.simulation.shrink import FAULTS, NotFailing, shrink
 from paxos_ray.simulation.world.network import NetworkConditions
+from tests.mutants.writing import acknowledged_when_queued
 
 
 def state_of(legislator: Legislator) -> tuple[Any, ...]:
@@ -107,3 +108,9 @@ def test_an_error_within_the_core_is_a_failure_too(monkeypatch: pytest.MonkeyPat
     shrunk = shrink(smallest("AssertionError in the core or the simulation"), patience=80)
     assert shrunk.scenario is not None
     assert "planted" in shrunk.scenario
+
+
+def test_a_failure_with_disks_has_no_scenario(monkeypatch: pytest.MonkeyPatch) -> None:
+    acknowledged_when_queued.plant(monkeypatch)
+    shrunk = shrink(0, patience=1, workload=Workload.RESTARTS)
+    assert shrunk.failure and shrunk.scenario is None

@@ -39,7 +39,7 @@ _NO_CITIZENS = "this workload has no citizens to {}. Use --trace to see a schedu
 _NOT_REPRODUCED = "it did not fail when it was run again, so it depends on more than the seed"
 _NOT_IN_SCENARIO = (
     "the inputs and outputs of the citizens alone do not show the failure: a scenario has neither "
-    "clients nor a coordinator"
+    "clients nor a coordinator nor disks"
 )
 
 
