@@ -60,13 +60,15 @@ METRICS = {
         ("quantile",), "time from the arrival of a write at the coordinator to its answer"
     ),
     "reads_total": Metric(("by",), "groups of reads answered by the leader, reads by any citizen"),
-    "calls_waiting": Metric((), "calls of clients without an answer"),
-    "calls_refused_total": Metric((), "calls that were refused because too many had no answer"),
+    "calls_waiting": Metric((), "unanswered batches of calls at the coordinator"),
+    "calls_refused_total": Metric(
+        (), "batches that the coordinator refused because too many had no answer"
+    ),
     "sessions": Metric((), "open sessions of clients"),
     "queue_bytes": Metric((), "proposals that wait at the leader"),
     "log_bytes": Metric(("citizen",), "memory that the log takes"),
     "lag_entries": Metric(("citizen",), "committed entries that are not applied yet"),
-    "storage_bytes": Metric(("citizen",), "size of the citizen's files"),
+    "storage_bytes": Metric(("citizen",), "size of the citizen's files, without large values"),
     "state_file_bytes": Metric(("citizen",), "the part of that which its state file takes"),
     "disk_bytes": Metric(("citizen",), "size of the disk that has these files"),
     "free_disk_bytes": Metric(("citizen",), "room that is left on that disk"),
@@ -82,7 +84,9 @@ METRICS = {
     "free_memory_bytes": Metric(
         ("citizen",), "memory that is left on its node or in its container"
     ),
-    "method_stuck_seconds": Metric((), "for how long a method has not returned; 0 below 5 s"),
+    "method_stuck_seconds": Metric(
+        (), "for how long a replicated class's method has not returned; 0 below 5 s"
+    ),
     "divergences_total": Metric((), "differences between replicas that comparisons have found"),
     "archive_lag_seconds": Metric((), "how far the archive is behind"),
     "actors": Metric(("group",), "durable actors that exist"),
@@ -97,8 +101,8 @@ METRICS = {
     "actor_timers": Metric(("group",), "timers and delayed messages"),
     "actor_stalled": Metric(
         ("group",),
-        "1 if waiting work has not moved for 30 s, a step takes unusually long, or a host is "
-        "silent",
+        "1 if a host's waiting work has not moved for 30 s, a step takes unusually long, or a "
+        "host is silent",
     ),
     "actor_turns_running": Metric(("group",), "methods that run now"),
     "actor_longest_turn_seconds": Metric(
@@ -112,7 +116,9 @@ METRICS = {
     "steps_running": Metric(("group",), "steps of workflows that are under way"),
     "limit_running": Metric(("group", "limit"), "attempts or runs that count towards a limit"),
     "limit_at_once": Metric(("group", "limit"), "the most of these that the limit allows"),
-    "limit_last_minute": Metric(("group", "limit"), "attempts that count towards a limit's rate"),
+    "limit_last_minute": Metric(
+        ("group", "limit"), "attempts or runs that count towards a limit's rate"
+    ),
     "limit_per_minute": Metric(("group", "limit"), "the most of these that the limit allows"),
     "limit_in_period": Metric(("group", "limit"), "likewise, for a rate with another period"),
     "limit_rate": Metric(("group", "limit"), "the most of these that the limit allows"),
