@@ -20,6 +20,7 @@ from paxos_ray.wire.errors import TimedOut
 class FakeIsland:
     name = "shop"
     population = 3
+    autoscale = None
 
     def __init__(self, actions: list[str]) -> None:
         self.actions = actions

@@ -209,7 +209,7 @@ def test_no_file_of_an_island_has_credentials(name, cluster, tmp_path):
 
 
 def test_only_the_token_of_a_page_is_kept() -> None:
-    headers = {"X-PagerDuty-Token": "a long secret", "X-Page-Token": "the second page"}
+    headers = {"X-PagerDuty-Token": "a-long-secret", "X-Page-Token": "the-second-page"}
     request = httpx.Request("GET", "http://127.0.0.1/", headers=headers)
-    error = httpx.ConnectError("a long secret, the second page", request=request)
-    assert Redactor(error).text(str(error)) == "***, the second page"
+    error = httpx.ConnectError("a-long-secret, the-second-page", request=request)
+    assert Redactor(error).text(str(error)) == "***, the-second-page"
