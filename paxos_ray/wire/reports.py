@@ -53,7 +53,7 @@ class Holdings(NamedTuple):
     - `stateful`: whether its log continues from that state.
     - `seen`: the highest number of a ballot or government that it knows.
     - `retirements`: how often it was asked to retire; it is retired if that is above 0.
-    - `in_pieces`: always true; processes of 0.13 and 0.14 still read it.
+    - `in_pieces`: always true; processes of 0.14 still read it.
     - `altered`: how its state differs from the acknowledged one, because a call had another
       outcome in the replay of its log; empty if none had.
     - `restoring`: whether it is the first citizen of an unfinished restore or recovery.
@@ -117,7 +117,7 @@ class Introduction(NamedTuple):
     - `arrived`: whether it has been added to the island.
     - `level`: the highest feature level that it supports.
     - `ray_address`: the address at which to check whether its process lives.
-    - `in_pieces`, `hands_over`: always true; coordinators of 0.13 and 0.14 still read them.
+    - `in_pieces`, `hands_over`: always true; coordinators of 0.14 still read them.
     - `line`: where it accepts lines.
     - `release`: its version of paxos_ray.
     - `has_damage`: see `EventList.has_damage`.
@@ -298,6 +298,7 @@ class IslandReport:
     unusable_files: dict[str, str] = field(default_factory=dict)  # where and why, by the citizen
     is_embedded: bool = False
     is_visited: bool = False  # whether only a command has opened the embedded island
+    program_alarms: dict[str, str] = field(default_factory=dict)  # of an embedded island, by name
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:
