@@ -190,7 +190,8 @@ def test_an_application_embeds_in_its_import_and_its_folder(reload, caplog):
     runs = begin(reload(embedding(SHOP)).carts)
     shop = reload(embedding(EDITED))
     assert finish(shop.carts, runs) == ["first", ("first", "second")]
-    assert not caplog.records
+    (warning,) = caplog.messages
+    assert "afresh from its stored files: edited_shop (changed)" in warning
     for include in ([], ["edited_shop/**"], ["edited_shop/state/shop/.owner"]):
         files = select_files(shop.Cart, paxos_ray.Source(include=include))
         assert list(files.contents) == ["edited_shop/__init__.py"]

@@ -90,7 +90,7 @@ def test_hosts_start_without_a_spinner_unless_it_is_asked_for(start, monkeypatch
 def test_models_beside_a_pinned_workflow_get_advice_that_can_be_followed(
     start, monkeypatch, caplog
 ):
-    monkeypatch.setattr(second_import, "_defines_table", lambda module: module == "new_shop")
+    monkeypatch.setattr(second_import, "defines_table", lambda module: module == "new_shop")
     start(f"{SHOP}    @paxos_ray.workflow(pinned=True)\n    async def pay(self): ...", source=True)
     assert "Move the models out of new_shop" in caplog.text
     assert "Source(shared=['models'])" in caplog.text

@@ -49,6 +49,15 @@ def check_unchanged(cls: type, files: SourceFiles, paths: Mapping[str, Path]) ->
             )
 
 
+def was_edited_since_import(module: ModuleType, path: Path) -> bool:
+    """Whether a module is known to have other code than its file. Raises `OSError`."""
+    if type(module) is not ModuleType or type(module.__loader__) is not SourceFileLoader:
+        return False
+    if path.stat().st_ctime < system.program_start_time() - _CLOCK_ERROR_S:
+        return False
+    return _differs(path, path.read_bytes(), _loaded_code(module.__name__, vars(module).copy()))
+
+
 def _differs(path: Path, content: bytes, loaded: Iterator[CodeType]) -> bool:
     try:
         compiled = compile(content, path, "exec", dont_inherit=True)

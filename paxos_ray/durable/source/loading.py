@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 import threading
 import traceback
@@ -11,14 +12,18 @@ from functools import cache, partial
 from inspect import currentframe
 from types import ModuleType
 from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.folders import Folder, unpacked
 from paxos_ray.durable.source.modules import MainVersion, UnpackedVersion, VersionBeside
+from paxos_ray.durable.source.pieces import SourceFiles
+from paxos_ray.durable.source.program_files import ProgramFiles, files_of
 from paxos_ray.durable.source.transfer import download
 from paxos_ray.machines.errors import InvalidClass, UnknownObject, format_error
 from paxos_ray.machines.pickling.applications import (
@@ -30,6 +35,14 @@ from paxos_ray.machines.pickling.applications import (
 from paxos_ray.wire.errors import StorageError
 
 _MAX_TRACEBACK_LENGTH: Final = 6_000
+_REIMPORT_WARNING: Final = (
+    "a stored version of %r imports these modules afresh from its stored files: %.2000s. Its "
+    "runs do not see anything that this program has set in them at run time. If they need that, "
+    "name the module in source=paxos_ray.Source(shared=[…]), or move the runs to the current code "
+    "with move_runs"
+)
+
+log = logging.getLogger("paxos_ray")
 
 
 class ImportFailed(InvalidClass):
@@ -40,6 +53,13 @@ class _Deployed(NamedTuple):
     digest: str
     module: ModuleType
     importing: frozenset[str]  # the modules whose import has passed the class
+
+
+class _LiveChoice(NamedTuple):
+    """The `live` modules of a stored version, for as long as the program has these `files`."""
+
+    files: ProgramFiles
+    live: dict[str, ModuleType | None]
 
 
 class _OwnApplication(Application):
@@ -59,6 +79,8 @@ class _OwnApplication(Application):
 _loop_for_imports = cache(asyncio.new_event_loop)
 _loop_lock = threading.Lock()  # a second loop would be dropped without being closed
 _deployed: dict[tuple[str, str, str], _Deployed] = {}  # by group, module and class
+_choices: WeakKeyDictionary[ProgramHosts, dict[tuple[str, ...], _LiveChoice]] = WeakKeyDictionary()
+_choice_lock = threading.Lock()  # all hosts and detached steps of a version need the same choice
 
 
 def note_own(group: str, record: SourceRecord) -> None:
@@ -131,7 +153,34 @@ def _application_of(client: Client, group: str, record: SourceRecord) -> Applica
     own = _deployed.get((group, record.module, record.qualname))
     if own and own.digest == record.digest and own.module is sys.modules.get(record.module):
         return _OwnApplication(record.packages, own.importing)
-    return VersionBeside.of(record, partial(_unpack, client, group, record))
+    unpack = cache(partial(_unpack, client, group, record))
+    hosts = client.link.hosts
+    if not isinstance(hosts, ProgramHosts) or sys.modules.keys().isdisjoint(record.packages):
+        return VersionBeside.of(record, unpack)
+    choices = _choices.setdefault(hosts, {})
+    key = group, record.digest, record.module, *record.shared
+    files = files_of(group)
+    if key not in choices or choices[key].files is not files:
+        version = UnpackedVersion(record, unpack())  # this can block, so it precedes the lock
+        with _choice_lock:
+            if key not in choices or choices[key].files is not files:
+                choices[key] = _choose_live_modules(group, version, files)
+    return VersionBeside.of(record, unpack, choices[key].live)
+
+
+def _choose_live_modules(group: str, version: UnpackedVersion, files: ProgramFiles) -> _LiveChoice:
+    """Choose the program's modules that a stored version uses, and warn about the others."""
+    from paxos_ray.durable.source.live_modules import choose_modules
+
+    folder = version.folder.path
+    stored = SourceFiles({name: (folder / name).read_bytes() for name in version.file_names})
+    importing = {module for own in _deployed.copy().values() for module in own.importing}
+    changed = files.changes_since(stored)
+    choice = choose_modules(stored, version.record.module, changed, version.shares, importing)
+    if not sys.modules.keys().isdisjoint(choice.reimported):
+        reasons = (f"{module} ({reason})" for module, reason in choice.reimported.items())
+        log.warning(_REIMPORT_WARNING, group, ", ".join(reasons))
+    return _LiveChoice(files, {module: sys.modules.get(module) for module in choice.live})
 
 
 def _unpack(client: Client, group: str, record: SourceRecord) -> Folder:

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.util import find_spec, resolve_name
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from paxos_ray.durable.source.pieces import module_of
+
+FINDS_DATA: Final = re.compile(
+    rb"\b(__file__|__path__|__spec__|find_spec|pkgutil|pkg_resources|importlib_resources|jinja2"
+    rb"|mako|Flask|Blueprint|Jinja2Templates|StaticFiles)\b|importlib.*\bresources\b"
+)
+"""The ways in which a module gets at the data files beside it."""
 
 
 class Name(NamedTuple):

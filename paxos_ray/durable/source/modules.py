@@ -13,7 +13,7 @@ import os
 import pkgutil  # noqa: F401 - its `get_data` is replaced
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache, cached_property, partial, wraps
 from hashlib import blake2b
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
@@ -114,16 +114,28 @@ class VersionBeside(UnpackedVersion):
     """A version below a package of its own. Its shared modules are those with the ordinary names.
     Its modules are dropped after this object."""
 
+    live: Mapping[str, ModuleType | None]
+    """The unchanged modules that it takes from the program: see `live_modules`. The value is None
+    if the program had not imported the module yet."""
+
     @classmethod
-    def of(cls, record: SourceRecord, unpack: Callable[[], Folder]) -> VersionBeside:
-        """The only one of this record in the process."""
-        package = VERSION_PACKAGE + _id_of(record)
+    def of(
+        cls,
+        record: SourceRecord,
+        unpack: Callable[[], Folder],
+        live: Mapping[str, ModuleType | None] | None = None,
+    ) -> VersionBeside:
+        """Return the process's only version with this record and these `live` modules."""
+        modules = live or {}
+        identities = ((name, id(modules[name])) for name in sorted(modules))
+        package = VERSION_PACKAGE + _id_of(record, *identities)
         if (known := _beside.get(package)) is not None:
             _prepare_process()  # the end of a test island may have undone that
             _install_hooks()
             return known
         new = cls(record, unpack())
         new.prefix = f"{package}."
+        new.live = modules
         _ = new.shared_imports  # now, since the finder runs under the lock of all imports
         spec = ModuleSpec(package, None, is_package=True)
         spec.submodule_search_locations = [str(new.folder.path)]
@@ -141,7 +153,7 @@ class VersionBeside(UnpackedVersion):
 
 def version_beside(id: str) -> VersionBeside | None:
     """The version of this id, if the process has it below a package of its own."""
-    return _beside.get(VERSION_PACKAGE + id)
+    return next((version for version in reversed(_versions_beside()) if version.id == id), None)
 
 
 def version_of_module(name: object) -> UnpackedVersion | None:
@@ -167,8 +179,8 @@ def calling_version(module: str) -> Application | None:
     return None
 
 
-def _id_of(record: SourceRecord) -> str:
-    identity = ascii((record.digest, sorted(record.shared))).encode()
+def _id_of(record: SourceRecord, *details: object) -> str:
+    identity = ascii((record.digest, sorted(record.shared), *details)).encode()
     return blake2b(identity).hexdigest()[:VERSION_DIGITS]
 
 
@@ -188,7 +200,7 @@ class _BesideFinder:
         spec = PathFinder.find_spec(name, path)
         if spec is None and ordinary in version.shared_imports:
             spec = ModuleSpec(name, None)  # a shared module can return instances of a new class
-        if spec is not None and version.shares(ordinary):
+        if spec is not None and (version.shares(ordinary) or ordinary in version.live):
             is_whole = version.record.shares(ordinary) or spec.submodule_search_locations is None
             spec.loader = (_SharingLoader if is_whole else _PackageLoader)(name, spec.origin or "")
         elif spec is not None and isinstance(spec.loader, SourceFileLoader):
@@ -206,16 +218,23 @@ class _BesideFinder:
         return [each for folder in folders for each in distributions_in(folder, context, ordinary)]
 
 
+def _current_module(name: str) -> ModuleType:
+    """Return the module that a version shares under this prefixed name. The program may be waiting
+    for a run while it imports a live module, so this must not wait for that import to finish."""
+    package, _, ordinary = name.partition(".")
+    return _beside[package].live.get(ordinary) or importlib.import_module(ordinary)
+
+
 class _SharingLoader(SourceFileLoader):
     @override
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[self.name] = importlib.import_module(with_ordinary_names(self.name))
+        sys.modules[self.name] = _current_module(self.name)
 
 
 class _PackageLoader(SourceFileLoader):
     @override
     def exec_module(self, module: ModuleType) -> None:
-        importlib.import_module(with_ordinary_names(self.name))
+        _current_module(self.name)
         module.__class__ = _SharedPackage
 
 

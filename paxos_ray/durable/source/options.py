@@ -55,6 +55,9 @@ class Source:
     A release warns if it changes those, or shared code. Versions share their equal files in the
     store. The trial of a second import knows the signals of Django, blinker and SQLAlchemy.
 
+    On an embedded island, an earlier version also uses the program's own module if that module,
+    its imports and its data files are unchanged. A warning lists the modules it imports afresh.
+
     In a host, the `__name__` of an earlier version's module has a prefix. Imports, `logging` and
     all that the island stores use the ordinary name. But `sys.modules` has the current module under
     that name, so use `importlib.import_module`. For the same reason, write and read your own

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import re
 import sys
 from collections.abc import Iterator, Mapping
 from functools import cached_property
@@ -15,9 +14,10 @@ from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
 from paxos_ray.durable.source.describing import describe_source
-from paxos_ray.durable.source.module_names import ModuleNames
+from paxos_ray.durable.source.module_names import FINDS_DATA, ModuleNames
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles, is_metadata, module_of
+from paxos_ray.durable.source.program_files import record_files
 from paxos_ray.durable.source.selection import select_files
 from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.durable.source.transfer import list_files
@@ -26,12 +26,6 @@ from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.classes.decorators import is_pinned
 
 log = logging.getLogger("paxos_ray")
-
-_FINDS_DATA: Final = re.compile(
-    rb"\b(__file__|__path__|__spec__|find_spec|pkgutil|pkg_resources|importlib_resources|jinja2"
-    rb"|mako|Flask|Blueprint|Jinja2Templates|StaticFiles)\b|importlib.*\bresources\b"
-)
-"""The ways in which a module gets at the data files beside it."""
 
 _DJANGO_FOLDERS: Final = {"templates", "jinja2", "locale"}  # in any app
 
@@ -63,6 +57,7 @@ class SourceRelease:
         """The code and the files of a class. Raises as `select_files` and `describe_source` do."""
         files = select_files(cls, options, warns=warns, is_deployed=lambda n: n in self.deployed)
         code = describe_source(cls, args, kwargs, options, files)
+        record_files(self._name, files)
         bare = SourceFiles({n: each for n, each in files.contents.items() if not is_metadata(n)})
         if self._current is not None and bare != files:  # release 0.14 has deployed no metadata
             bare_code = describe_source(cls, args, kwargs, options, bare)
@@ -146,7 +141,7 @@ def _warn_of_pinned_imports(record: SourceRecord, files: SourceFiles) -> None:
 def _shared_readers(record: SourceRecord, files: SourceFiles) -> list[str]:
     modules = ModuleNames(files.contents)
     shared = [*filter(record.shares, modules.texts), *sharing_of(record, modules).shared]
-    return sorted(module for module in shared if _FINDS_DATA.search(modules.texts[module]))
+    return sorted(module for module in shared if FINDS_DATA.search(modules.texts[module]))
 
 
 def _of_django(names: list[str]) -> Iterator[str]:

@@ -82,7 +82,7 @@ def warn_of_unshared_models(group: str, record: SourceRecord, files: SourceFiles
     imported = sharing_of(record, ModuleNames(files.contents)).shared
     modules = (each for each in map(module_of, files.contents) if each and each in sys.modules)
     unshared = (each for each in modules if not record.shares(each) and each not in imported)
-    with_models = sorted(filter(_defines_table, unshared))
+    with_models = sorted(filter(defines_table, unshared))
     if not with_models:
         return
     others = [each for each in with_models if each != record.module]
@@ -93,8 +93,8 @@ def warn_of_unshared_models(group: str, record: SourceRecord, files: SourceFiles
         shared = list(dict.fromkeys([*shared, new_module]))
         advice = f"Move the models out of {record.module}, for example to {new_module}, and pass"
     log.warning(
-        "the pinned runs of %r will pause after an edit: they import their earlier version of your "
-        "modules, but the database models in %s cannot be imported twice. %s "
+        "the pinned runs of %r will pause after an edit of the database models in %s, or of a "
+        "module they import, because models cannot be imported twice. %s "
         "source=paxos_ray.Source(shared=%r) to island.actors",
         group,
         ", ".join(with_models),
@@ -103,7 +103,8 @@ def warn_of_unshared_models(group: str, record: SourceRecord, files: SourceFiles
     )
 
 
-def _defines_table(module: str) -> bool:
+def defines_table(module: str) -> bool:
+    """Whether an imported module defines Django or SQLModel tables, and so cannot run twice."""
     for value in vars(sys.modules[module]).copy().values():
         if issubclass(type(value), type) and value.__module__ == module:
             library = type(value).__module__

@@ -35,6 +35,7 @@ from paxos_ray.durable.states.state_pickling import (
     named_functions,
     reduce_named,
 )
+from paxos_ray.durable.states.stored_variables import warn_of_stored_variables
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import (
     InvalidClass,
@@ -87,6 +88,8 @@ class PickledCode(LoadedCode):
         survey = survey_of(self.cls)
         if isinstance(client.link.hosts, ProgramHosts):
             _add_later_globals(survey.functions)
+            if deployment.get("is_earlier"):
+                warn_of_stored_variables(client.link.hosts, deployment, survey)
         self.shared = SharedValueWatch(survey)
         self.globals = GlobalValueWatch(survey)
         for value, label in survey.values:

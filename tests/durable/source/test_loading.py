@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +16,8 @@ from tests.durable.source.versions import stored
 
 pytestmark = pytest.mark.usefixtures("install")
 
+CLIENT = SimpleNamespace(link=SimpleNamespace(hosts=None))
+
 
 def depot(top=""):
     return {"depot/__init__.py": "", "depot/orders.py": f"{top}\nclass Order: pass"}
@@ -22,7 +25,7 @@ def depot(top=""):
 
 def load(top=""):
     record, _folder = stored(depot(top))
-    return import_class(None, "orders", record)
+    return import_class(CLIENT, "orders", record)
 
 
 def test_only_other_files_than_the_main_versions_are_imported_beside_it():
@@ -42,7 +45,7 @@ def test_a_program_uses_the_modules_that_it_has_deployed_until_it_imports_them_a
     note_own("orders", record)
     assert load()[1] is own
     assert isinstance(load("PRICE = 2")[0], VersionBeside)
-    assert isinstance(import_class(None, "others", record)[0], VersionBeside)
+    assert isinstance(import_class(CLIENT, "others", record)[0], VersionBeside)
     del sys.modules["depot.orders"]
     assert isinstance(load()[0], VersionBeside)
 
@@ -81,7 +84,7 @@ def test_files_that_cannot_be_read_are_a_failed_import(monkeypatch, error):
     monkeypatch.setattr(loading, "download", download)
     record = stored(depot())[0]._replace(digest="0" * 64)
     with pytest.raises(ImportFailed, match=r"files of Order cannot be used: .*gone"):
-        import_class(None, "orders", record)
+        import_class(CLIENT, "orders", record)
 
 
 def test_a_module_finds_an_event_loop_in_any_thread():

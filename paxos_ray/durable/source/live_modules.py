@@ -1,0 +1,184 @@
+"""Decides which of the program's own modules a stored version uses on an embedded island.
+
+A program configures its modules at run time, as in `payments.configure("live")`, and a second copy
+of a module would lack that. So a stored version uses the *live* module wherever that runs the same
+code: its file is unchanged, and so is everything it depends on. The other modules are imported
+again from the stored files. A live module never imports one of those, so each class still exists
+only once within a version.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final, NamedTuple
+
+from paxos_ray.durable.source.import_effects import modules_changed_by
+from paxos_ray.durable.source.module_names import FINDS_DATA, ModuleNames, Name, path_of
+from paxos_ray.durable.source.pieces import SourceFiles, is_metadata, module_of
+from paxos_ray.durable.source.second_import import defines_table
+
+_IMPORT_FUNCTIONS: Final = frozenset(
+    ("import_module", "__import__", "import_string", "resolve_name", "entry_points")
+)
+_READS_METADATA: Final = re.compile(rb"importlib.*metadata|pkg_resources")
+
+
+class ModuleChoice(NamedTuple):
+    """Where a stored version gets its modules. A package stands for its `__init__.py` alone.
+
+    Attributes:
+        live: The modules it takes from the program.
+        reimported: The other modules that its class needs, each with the reason.
+
+    """
+
+    live: frozenset[str]
+    reimported: dict[str, str]
+
+
+def choose_modules(
+    stored: SourceFiles,
+    class_module: str,
+    changed_files: Collection[str],
+    is_shared: Callable[[str], bool],
+    importing: Collection[str],
+) -> ModuleChoice:
+    """Split the modules of a stored version into live and reimported ones.
+
+    Args:
+        stored: The version's files.
+        class_module: The module that defines the actor class.
+        changed_files: The names of the files that differ in the program.
+        is_shared: Whether all versions use the current module of a name, even after an edit.
+        importing: The modules that passed the class during their own import.
+
+    """
+    graph = _Graph(ModuleNames(stored.contents), changed_files, is_shared)
+    needed = _reachable([class_module], graph.imported_with)
+    # Importing a module for the program could start an island or deploy a class. So one that it has
+    # not imported is live only if the program's code would import it anyway.
+    imported = [module for module in graph.dependencies if module in sys.modules]
+    for module in imported:
+        spec = getattr(sys.modules.get(module), "__spec__", None)
+        if getattr(spec, "_initializing", False) and module not in importing:
+            graph.reasons.setdefault(module, "the program is still importing it")
+    examined: set[str] = set()
+    while True:
+        graph.mark_importers()
+        live = _reachable(set(imported) - graph.reasons.keys(), graph.dependencies.__getitem__)
+        reimported = graph.dependencies.keys() - live
+        if reimported <= examined:
+            break
+        for module in sorted(reimported - examined):
+            examined.add(module)
+            if module not in needed and module not in sys.modules:
+                continue
+            for target in modules_changed_by(module, graph.modules) & live:
+                # The class does not import the start-up code that configures its modules.
+                is_configuration = module not in needed and target in needed
+                cannot_reimport = target in sys.modules and defines_table(target)
+                if not is_configuration and not cannot_reimport:
+                    graph.reasons.setdefault(target, f"importing {module} may modify it")
+    reasons = {
+        module: graph.reasons.get(module, "the program has not imported it")
+        for module in sorted(reimported & needed)
+    }
+    return ModuleChoice(frozenset(live), reasons)
+
+
+class _Graph:
+    """The `dependencies` among the unshared modules, and the `reasons` why some cannot be live."""
+
+    def __init__(
+        self, modules: ModuleNames, changed_files: Collection[str], is_shared: Callable[[str], bool]
+    ) -> None:
+        self.modules = modules
+        changed = filter(None, map(module_of, changed_files))
+        self._changed = {module for module in changed if not is_shared(module)}
+        self._changed_data = sorted(name for name in changed_files if not module_of(name))
+        self.dependencies: dict[str, set[str]] = {
+            module: set() for module in sorted(modules.texts) if not is_shared(module)
+        }
+        self.reasons = dict.fromkeys(self._changed & self.dependencies.keys(), "changed")
+        for module in self.dependencies:
+            self._add_dependencies(module)
+            self._check_data(module)
+
+    def imported_with(self, module: str) -> set[str]:
+        """Return the modules that a module imports, and its parent package."""
+        return {*self.dependencies.get(module, ()), module.rpartition(".")[0]}
+
+    def mark_importers(self) -> None:
+        """Add a reason for each module that depends on one with a reason."""
+        marked = set(self.reasons)
+        while marked:
+            importers = {
+                module: f"imports {min(dependencies & marked)}"
+                for module, dependencies in self.dependencies.items()
+                if module not in self.reasons and not marked.isdisjoint(dependencies)
+            }
+            self.reasons |= importers
+            marked = set(importers)
+
+    def _add_dependencies(self, importer: str) -> None:
+        modules = self.modules
+        used = {name for start in set(self._names_in(importer)) for name in modules.follow(start)}
+        for module, path in sorted(used):
+            for changed in self._changed.intersection((module, ".".join((module, *path[:1])))):
+                self.reasons.setdefault(importer, f"imports {changed}")
+            # If a package only passes a name on, its other imports do not matter.
+            is_passed_on = (
+                module in modules.packages
+                and path
+                and modules.meanings(module, path[0])
+                and path[0] not in modules.scope(module).variables
+            )
+            if module in self.dependencies and not is_passed_on:
+                self.dependencies[importer].add(module)
+
+    def _names_in(self, module: str) -> Iterator[Name]:
+        """Yield everything that a module imports, even in functions or by a computed name."""
+        scope = self.modules.scope(module)
+        yield from scope.imports
+        owners = {node.value for node in scope.nodes if isinstance(node, ast.Attribute)}
+        for node in scope.nodes:
+            if isinstance(node, ast.Attribute) and node not in owners:
+                # `import shop` also gives access to the submodules that other code has imported.
+                path = path_of(node)
+                if path and path[0] in scope.aliases:
+                    yield Name(module, path)
+            elif isinstance(node, ast.Call) and _IMPORT_FUNCTIONS & set(path_of(node.func)[-1:]):
+                yield from self._imported_by_call(node)
+
+    def _imported_by_call(self, call: ast.Call) -> Iterable[Name]:
+        prefix = ""
+        match call.args:
+            case [ast.Constant(str(name))] if not call.keywords:
+                package, *path = re.split("[.:]", name)
+                return [Name(package, tuple(path))]
+            case [ast.JoinedStr([ast.Constant(str(start)), *_])] if not call.keywords:
+                prefix = start
+        candidates = self.modules.texts.keys() | self._changed
+        return [Name(module) for module in candidates if module.startswith(prefix)]
+
+    def _check_data(self, module: str) -> None:
+        text = self.modules.texts[module]
+        reads_data = FINDS_DATA.search(text)
+        reads_metadata = _READS_METADATA.search(text)
+        for name in self._changed_data:
+            if reads_metadata if is_metadata(name) else reads_data:
+                self.reasons.setdefault(module, f"may read {name}")
+                return
+
+
+def _reachable(starts: Iterable[str], successors: Callable[[str], set[str]]) -> set[str]:
+    found = set(starts)
+    pending = list(found)
+    while pending:
+        new = successors(pending.pop()) - found
+        found |= new
+        pending += new
+    return found

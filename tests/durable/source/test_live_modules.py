@@ -1,0 +1,139 @@
+"""Which modules an earlier version takes from the program."""
+
+import importlib
+import sys
+
+import pytest
+
+from paxos_ray.durable.source.live_modules import choose_modules
+from paxos_ray.durable.source.pieces import SourceFiles
+
+BASE = """
+import abc, functools, logging
+
+URL = "localhost"
+handlers = {"url": URL}
+log = logging.getLogger(__name__)
+
+def configure(url):
+    global URL
+    URL = url
+
+def set_up(): configure("other")
+def registry(): return handlers
+def logger(name): return log.getChild(name)
+
+def register(name):
+    def add(function): handlers[name] = function
+    return add
+
+def retried(function):
+    @functools.wraps(function)
+    def call(*args): return function(*args)
+    return call
+
+@functools.singledispatch
+def render(value): ...
+
+class Client(abc.ABC):
+    def __init__(self): self.url = URL.strip()
+
+class Plugin:
+    def __init_subclass__(cls): handlers[cls.__name__] = cls
+
+class Job:
+    def __init__(self): handlers.update(job=self)
+"""
+
+
+@pytest.fixture
+def choose(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def choose(changed=("kiosk/orders.py",), unimported=(), **texts):
+        texts = {"__init__": "", "base": BASE, **texts}
+        files = SourceFiles({f"kiosk/{name}.py": text.encode() for name, text in texts.items()})
+        (tmp_path / "kiosk").mkdir()
+        for name, content in files.contents.items():
+            (tmp_path / name).write_bytes(content)
+        for name in sorted(texts.keys() - {"__init__", *unimported}):
+            importlib.import_module(f"kiosk.{name}")
+        return choose_modules(files, "kiosk.orders", changed, lambda _: False, ())
+
+    yield choose
+    for name in [name for name in sys.modules if name.partition(".")[0] == "kiosk"]:
+        del sys.modules[name]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "base.URL = 'other'",
+        "base.set_up()",
+        "setattr(base, 'URL', '')",
+        "base.handlers['a'] = 1",
+        "base.handlers.update(a=1)",
+        "base.registry().update(a=1)",
+        "base.registry()['a'] = 1",
+        "own = base.handlers\nown['a'] = 1",
+        "own = base.registry()\nown.update(a=1)",
+        "dict.update(base.handlers, a=1)",
+        "@base.register('a')\ndef handle(): ...",
+        "@base.render.register(int)\ndef handle(value): ...",
+        "class Own(base.Plugin): ...",
+        "job = base.Job()",
+        "class Own(base.Job): ...\njob = Own()",
+        "def set_up(): base.configure('other')\nset_up()",
+    ],
+)
+def test_an_import_must_not_modify_a_live_module(choose, statement):
+    choice = choose(orders=f"from kiosk import base\n{statement}")
+    assert choice.reimported["kiosk.base"] == "importing kiosk.orders may modify it"
+    assert choice.live == {"kiosk"}
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "url = str(base.URL) + base.URL.strip()",
+        "url = str(base.handlers['url']) + base.handlers.get('url')",
+        "log = base.logger(__name__)",
+        "client = base.Client()",
+        "class Own(base.Client): ...",
+        "@base.retried\ndef charge(): ...",
+        "def main(): base.configure('live')\nif __name__ == '__main__': main()",
+    ],
+)
+def test_an_import_may_read_a_live_module(choose, statement):
+    assert choose(orders=f"from kiosk import base\n{statement}").live == {"kiosk", "kiosk.base"}
+
+
+def test_the_module_that_configures_the_program_is_irrelevant(choose):
+    main = "from kiosk import base, orders\nbase.configure('live')"
+    assert not choose(["kiosk/main.py"], orders="import kiosk.base", main=main).reimported
+
+
+@pytest.mark.parametrize(
+    ("body", "changed"),
+    [
+        ("from kiosk import URL", "kiosk/__init__.py"),
+        ("from kiosk import URL", "kiosk/base.py"),
+        ("import kiosk; kiosk.other.price()", "kiosk/other.py"),
+        ("from . import added", "kiosk/added.py"),
+        ("import kiosk.added", "kiosk/added.py"),
+        ("importlib.import_module('kiosk.other')", "kiosk/other.py"),
+        ("importlib.import_module('.other', package='kiosk')", "kiosk/other.py"),
+        ("importlib.import_module(f'kiosk.{name}')", "kiosk/other.py"),
+        ("importlib.metadata.version('kiosk')", "kiosk.dist-info/METADATA"),
+        ("importlib.resources.files('kiosk')", "kiosk/mail.txt"),
+    ],
+)
+def test_indirect_dependencies_count(choose, body, changed):
+    texts = {"__init__": "from .base import URL", "orders": f"def step(): {body}", "other": ""}
+    assert "kiosk.orders" in choose([changed], **texts).reimported
+
+
+def test_a_module_is_imported_for_the_program_only_if_its_live_code_would_do_so(choose):
+    texts = {"orders": "def step(): from . import lazy", "lazy": "", "worker": ""}
+    live = choose([], unimported=["lazy", "worker"], **texts).live
+    assert live & {"kiosk.lazy", "kiosk.worker"} == {"kiosk.lazy"}
