@@ -1,0 +1,35 @@
+"""Tracks the workers that this process cannot reach, so that a timeout can explain itself.
+
+Most waits do not know which client they belong to. A timeout therefore lists every current outage,
+and each description names its island."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import TimedOut
+
+
+class Outage(NamedTuple):
+    """The worker of `island` is unreachable. Calls wait for it until the `deadline`."""
+
+    island: str
+    description: str
+    deadline: Deadline
+
+
+outages: dict[object, Outage] = {}
+"""The current outages, by connection."""
+
+
+def is_awaiting_worker(island: str) -> bool:
+    """Whether calls to this island are waiting for its worker."""
+    current = outages.copy().values()
+    return any(outage.island == island and not outage.deadline.expired for outage in current)
+
+
+def timed_out(message: str, kind: type[TimedOut] = TimedOut) -> TimedOut:
+    """Build a timeout error whose message also describes the current outages."""
+    descriptions = dict.fromkeys(outage.description for outage in outages.copy().values())
+    return kind("; ".join([message, *(text for text in descriptions if text not in message)]))
