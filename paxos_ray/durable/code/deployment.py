@@ -302,7 +302,7 @@ def successor(
 
     if current is not None:
         if returns_to is not None:
-            plan.warn_of_return(returns_to)
+            plan.warn_of_return(returns_to, migrations)
             _warn_of_lost_fields(current, new)
         elif is_new_code:
             plan.warn_of_new_code(migrations)

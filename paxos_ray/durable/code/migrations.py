@@ -156,10 +156,12 @@ class MigrationPlan:
                 ", ".join(self._added),
             )
 
-    def warn_of_return(self, generation: int) -> None:
+    def warn_of_return(self, generation: int, given: Given) -> None:
         """For code that comes back from this generation, after `add`."""
         ended = (each.digest for each in self._withdrawals if each.until == self._generation)
         names = [self._withdrawn[each].name for each in ended if each in self._withdrawn]
+        if given.is_implied:
+            self._warn_of_implied_return(names, given)
         if self._added and names:
             log.warning(
                 "the migration %s runs also for idle actors that have not had %s, and that never "
@@ -173,6 +175,30 @@ class MigrationPlan:
         known = {*self._active_digests(), *self._deployment["former"]}
         if not active_in(self._deployment, generation) <= known:
             log.warning(_WITHDRAWN, self._deployment["class"], _WITHOUT_NAME)
+
+    def _warn_of_implied_return(self, withdrawn: list[str], given: Given) -> None:
+        """The user only edited the code, and may not know that it matches an earlier version."""
+        if withdrawn:
+            log.warning(
+                "%s matches an earlier version of its code, which counts as a downgrade. That "
+                "withdraws the migration %s: it no longer runs for actors that have not had it. To "
+                "keep it, pass it as migrate again",
+                self._deployment["class"],
+                ", ".join(withdrawn),
+            )
+        reactivated = [
+            migration.name
+            for migration in self._active
+            if migration.since == self._generation
+            and short_name(migration.name) not in given.functions
+        ]
+        if reactivated:
+            log.warning(
+                "%s matches an earlier version of its code, which reactivates the migration %s: it "
+                "runs for all actors that have not had it. To withdraw it again, undo this edit",
+                self._deployment["class"],
+                ", ".join(reactivated),
+            )
 
     def warn_of_new_code(self, given: Given) -> None:
         """For new code: nothing says whether it follows the code that went back, or the later."""
