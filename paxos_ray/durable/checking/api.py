@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -159,36 +159,44 @@ def check_deployment(
     if limit_s is None:
         limit_s = min(REPLAY_TIMEOUT_S, deployment.get("turn_timeout_s", REPLAY_TIMEOUT_S))
     with Hold(), closing(DryRuns(client, actors.name, deployment, limit_s)) as dry_runs:
-        return _Checker(actors, dry_runs).check_all(progress)
+        return Checker(actors, dry_runs).check_all(progress)
 
 
-class _Checker:
+class Checker:
+    """Checks a group's runs and stored calls, and collects the problems in `result`."""
+
     def __init__(self, actors: Actors[Any], dry_runs: DryRuns) -> None:
         self._actors = actors
         self._dry_runs = dry_runs
         self._ask = actors._ask  # noqa: SLF001 - of this package
         self._stored = StoredRuns(self._ask)
-        self._result = RunCheck()
+        self.result = RunCheck()
         self._failing: dict[tuple[str, str], CallProblem] = {}  # messages, by key and id
         self._signals: dict[tuple[str, str], list[CallProblem]] = {}  # by key and run
 
     def check_all(self, progress: bool | None) -> RunCheck:
-        result = self._result
-        self._check_calls()  # first, since a message can become a run meanwhile
+        """Check every open run and stored call."""
+        result = self.result
+        self.check_calls(stored_calls(self._ask))  # first, since a message can become a run
         counts = self._ask(Store.summary).get("runs", {})
         total = sum(counts.get(state, 0) for state in _OPEN)
         with display(f"runs of {self._actors.name!r}", progress) as show:
             for page in self._pages() if total else ():
                 for run in self._stored.read(page):
-                    self._check(run)
+                    self.check_run(run)
                     found = len(result.problems)
                     show(f"{result.checked:,} of {total:,} checked, {found:,} could not go on")
-        result.calls += self._failing.values()  # those that are not the start of a run
+        result.calls = self.failing_calls()
         return result
 
-    def _check_calls(self) -> None:
+    def failing_calls(self) -> list[CallProblem]:
+        """The calls that would fail, except those already reported as the start of a run."""
+        return [*self.result.calls, *self._failing.values()]
+
+    def check_calls(self, calls: Iterable[StoredCall]) -> None:
+        """Compare these calls with the signatures of their methods."""
         timers = set()
-        for call in stored_calls(self._ask):
+        for call in calls:
             error = self._dry_runs.error_of(call)
             if not error or (call.key, call.timer) in timers:
                 continue
@@ -203,7 +211,7 @@ class _Checker:
             elif call.id:
                 self._failing[call.key, call.id] = problem
             else:
-                self._result.calls.append(problem)
+                self.result.calls.append(problem)
 
     def _is_withdrawn(self, call: StoredCall) -> bool:
         read_items = partial(self._stored.items_of, call.key)
@@ -216,8 +224,9 @@ class _Checker:
             yield page
             last = page[-1]
 
-    def _check(self, run: StoredRun) -> None:
-        result = self._result
+    def check_run(self, run: StoredRun) -> None:
+        """Replay one run, and add the outcome to the result."""
+        result = self.result
         status = run.status
         start = self._failing.pop((run.key, status.id), None)
         if not status.is_pinned:

@@ -43,7 +43,7 @@ from paxos_ray.machines.errors import InvalidArguments, InvalidClass
 from paxos_ray.wire.errors import PaxosError, TimedOut
 
 
-class _Warnings(Notices):
+class DryNotices(Notices):
     """Logs the warnings about the code, but nothing about turns, since these do not count."""
 
     @override
@@ -63,7 +63,9 @@ class _Warnings(Notices):
         self.warn(text)
 
 
-class _DryActivations(Activations):
+class DryActivations(Activations):
+    """Activations that store nothing and export no spans."""
+
     _has_spans = False
 
     @override
@@ -98,6 +100,9 @@ class DryRuns:
     """Tries runs of the actors called `name` with this `deployment`, one at a time, and each for at
     most `limit_s` seconds. Raises `InvalidClass`."""
 
+    activations_class: type[DryActivations] = DryActivations
+    notices_class: type[DryNotices] = DryNotices
+
     def __init__(self, client: Client, name: str, deployment: Deployed, limit_s: float) -> None:
         self.client = ReadOnlyClient(client, name, deployment)
         self._limit_s = limit_s
@@ -109,12 +114,14 @@ class DryRuns:
             full=dict,
             on_failed_migration=lambda *_: None,
             read_items=lambda _, request: self._items.read(request),
-            notices=_Warnings,
+            notices=self.notices_class,
         )
         self._runner = make(deployment)
         self._earlier = EarlierCode(client, self._runner, make)
         cache_bytes = deployment["cache_bytes"]
-        self._activations = _DryActivations(self._runner, self._earlier.runner_of, cache_bytes)
+        self._activations = self.activations_class(
+            self._runner, self._earlier.runner_of, cache_bytes
+        )
         self._activations.needs_import = self._earlier.needs_import
         self.workflows = self._runner.code.workflows
 
@@ -196,7 +203,7 @@ class DryRuns:
     def _run_turn(self, turn: Turn, result: Future[Outcome]) -> None:
         def stop(effect: str) -> None:
             result.set_exception(InvalidClass(f"the check has stopped, because {effect}"))
-            Event().wait()  # the method could catch an error, and would go on unwatched
+            self._prevent_effect()
 
         with EffectWatch(stop).watching((turn.actor.key, turn.run_id), self._runner.package):
             outcome = self._activations.run(turn)
@@ -204,7 +211,12 @@ class DryRuns:
                 with suppress(BaseException):  # as in a host
                     turn.instance.loaded.execution.unwind()
         turn.instance = None
-        result.set_result(outcome)
+        if not result.done():
+            result.set_result(outcome)
+
+    def _prevent_effect(self) -> None:
+        """Called in a workflow's thread just before a side effect. Must not return."""
+        Event().wait()  # the method could catch an error and continue unwatched
 
 
 def _actor_of(key: str, stored: LoadedActor) -> Actor:
