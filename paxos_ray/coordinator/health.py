@@ -142,6 +142,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
         *_hold_alarms(island, report),
+        *report.program_alarms.items(),
         *_spot_alarms(report),
         *_group_stall_alarms(report),
         *_blocked_step_alarms(report),

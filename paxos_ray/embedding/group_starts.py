@@ -1,9 +1,8 @@
 """Decides when the groups of an embedded island get their hosts.
 
-The stored code of a group may be from before an edit. So a group waits until the program passes its
-class, or uses it without one. A use by a method or a step is not the program's decision: open runs
-go on as soon as their own class is passed, perhaps a few lines before that of the group that they
-call. Such a use counts only when the program seems to have passed all its classes.
+A group's stored code may predate an edit, or its class may have been deleted from the program. So a
+group stays dormant until the program passes its class or something needs it. `Use` lists the cases.
+A group that is needed still waits while its required environment variables are missing.
 """
 
 from __future__ import annotations
@@ -13,11 +12,13 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
+from enum import Enum, auto
 from traceback import walk_stack
 from typing import Final
 
+from paxos_ray.durable.code.group_variables import describe_missing
 from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped
@@ -30,6 +31,36 @@ QUIET_S: Final = 5.0
 MAX_IMPORT_S: Final = 60.0
 """A program gets up to this time while it imports a module, which may be waiting for a run."""
 
+_STORED_CODE: Final = (
+    "the actors {0!r} are starting with their stored code, including any schedules, because this "
+    "program has not passed their class. To run the current code, pass it to island.actors at "
+    "startup"
+)
+_RETIRE_ADVICE: Final = (
+    "If you removed or renamed the group, delete it with all its actors, runs and schedules by "
+    "adding this line after embed: `if {0!r} in island.objects(): island.retire({0!r})`"
+)
+_CLIENT_WAITS: Final = (
+    "a client is waiting for the actors {0!r}, but the worker has not passed their class. Pass it "
+    "to island.actors in the worker, or call island.serve_forever() there to run the stored code"
+)
+
+
+class Use(Enum):
+    """Who needs a group whose class has not been passed."""
+
+    PROGRAM = auto()
+    """The program itself. That is its own decision, so the stored code starts immediately."""
+
+    INDIRECT = auto()
+    """Another group or a command. Open runs resume as soon as their own class is passed, perhaps a
+    few lines before the class that they call. So the stored code starts only when the program
+    seems to have passed all its classes, and with a warning."""
+
+    CLIENT = auto()
+    """A client in another process. Clients call during every restart, however slow the worker is to
+    pass its classes, so they never start stored code."""
+
 
 class GroupStarts:
     """The groups that may have hosts. For any thread."""
@@ -38,8 +69,8 @@ class GroupStarts:
         self.started: set[str] = set()
         self._clock = clock
         self._lock = threading.Lock()
-        self._used: set[str] = set()
-        self._used_by_actors: set[str] = set()
+        self._uses: dict[Use, set[str]] = {use: set() for use in Use}
+        self._obstacles: dict[str, str] = {}  # why each needed group is waiting
         self._deploying = Counter[str]()
         self._written: dict[str, int] = {}  # the version that each deployment waits for
         self._postponed: dict[str, Callable[[], bool]] = {}
@@ -47,9 +78,9 @@ class GroupStarts:
         self._passed_at = clock()
         self._wants_all = False
 
-    def note_use(self, group: str, is_by_actor: bool) -> bool:
+    def note_use(self, group: str, use: Use) -> bool:
         """Returns whether this is news."""
-        uses = self._used_by_actors if is_by_actor else self._used
+        uses = self._uses[use]
         is_new = group not in uses
         uses.add(group)
         return is_new
@@ -90,7 +121,7 @@ class GroupStarts:
         """A group was passed, but its code needs more of the program. It starts when that
         `is_ready`, or else as after a use by an actor."""
         self._postponed[group] = is_ready
-        self._used_by_actors.add(group)
+        self._uses[Use.INDIRECT].add(group)
 
     def allows(self, group: str, version: int) -> bool:
         """Whether a group may have a host with this version."""
@@ -102,33 +133,78 @@ class GroupStarts:
         with self._lock:
             return group not in self.started and group not in self._written
 
-    def start_if_used(self, group: str) -> None:
-        """Let a group start with its stored code, if the time for that has come."""
+    def alarms(self, groups: Collection[str]) -> dict[str, str]:
+        """Alarms, by name, for those of these groups that are needed but cannot start."""
+        return {
+            start_alarm_name(group): obstacle
+            for group, obstacle in self._obstacles.copy().items()
+            if group in groups and self.is_dormant(group)
+        }
+
+    def forget_unknown(self, groups: Collection[str]) -> None:
+        """Drop clients' uses of all other groups, since a client can send any name."""
+        uses = self._uses[Use.CLIENT]
+        uses.difference_update(uses.copy().difference(groups))
+
+    def start_if_used(self, group: str, missing_variables: Sequence[str] = ()) -> None:
+        """Let a dormant group start if it is due, or else log once why its work is waiting."""
         with self._lock:
-            if group in self.started or group in self._deploying or not self._is_due(group):
+            if group in self.started or group in self._deploying:
                 return
-            self.started.add(group)
-            self._postponed.pop(group, None)
-            failure = self._failures.pop(group, None)
+            if self._is_due(group):
+                if missing_variables:
+                    obstacle = describe_missing(group, missing_variables)
+                    if group not in self._uses[Use.PROGRAM]:
+                        obstacle += f". {_RETIRE_ADVICE.format(group)}"
+                    warning = self._block(group, obstacle)
+                else:
+                    warning = self._start(group)
+            elif group in self._uses[Use.CLIENT] and self._is_quiet():
+                warning = self._block(group, _CLIENT_WAITS.format(group))
+            else:
+                return
+        if warning is not None:
+            log.warning("%s", warning)
+
+    def _block(self, group: str, obstacle: str) -> str | None:
+        """Record why a group is waiting. Returns a warning if the reason is new."""
+        is_new = self._obstacles.get(group) != obstacle
+        self._obstacles[group] = obstacle
+        return obstacle if is_new else None
+
+    def _start(self, group: str) -> str | None:
+        """Start a group. Returns a warning unless the program chose the code that will run."""
+        self.started.add(group)
+        was_passed = self._postponed.pop(group, None) is not None
+        failure = self._failures.pop(group, None)
         if failure is not None:
-            log.warning(
-                "the actors %r start with their earlier code, because they are needed, and the "
-                "class that this program has passed was not deployed: %s",
-                group,
-                escaped(failure.partition("\n")[0]),
+            reason = escaped(failure.partition("\n")[0])
+            return (
+                f"the actors {group!r} start with their earlier code, because they are needed, and "
+                f"the class that this program passed was not deployed: {reason}"
             )
+        if was_passed or group in self._uses[Use.PROGRAM]:
+            return None
+        return f"{_STORED_CODE}. {_RETIRE_ADVICE}".format(group)
 
     def _is_due(self, group: str) -> bool:
-        if self._wants_all or group in self._used:
+        if self._wants_all or group in self._uses[Use.PROGRAM]:
             return True
         if group in self._postponed and self._postponed[group]():
             return True
-        if group not in self._used_by_actors:
-            return False
+        return group in self._uses[Use.INDIRECT] and self._is_quiet()
+
+    def _is_quiet(self) -> bool:
+        """Whether the program seems to have passed all its classes."""
         quiet_s = self._clock() - self._passed_at
         if quiet_s < QUIET_S or is_reloader():
             return False
         return quiet_s >= MAX_IMPORT_S or not (self._deploying or _is_importing())
+
+
+def start_alarm_name(group: str) -> str:
+    """The name of the alarm about a group that is needed but cannot start."""
+    return f"the actors {group!r} without a host"
 
 
 def _is_importing() -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -14,11 +14,13 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.steps import is_in_step
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
 from paxos_ray.durable.code.program_hosts import ProgramHosts
-from paxos_ray.embedding.group_starts import GroupStarts
+from paxos_ray.embedding.edit_checks import EditChecks
+from paxos_ray.embedding.group_starts import GroupStarts, Use
 from paxos_ray.embedding.ray_use import HostsWithRay
 from paxos_ray.embedding.reloaders import may_become_reloader
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.step_threads import StepThreads
+from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.context import current_context
 from paxos_ray.process_changes import Hold
@@ -37,6 +39,13 @@ class _Load(NamedTuple):
     code: ProgramCode | None
 
 
+class _Required(NamedTuple):
+    """The `names` of the environment variables that a `version` of a group requires."""
+
+    version: int
+    names: list[str]
+
+
 class EmbeddedHosts(HostsWithRay, ProgramHosts):
     """The `Hosts` of an embedded island. `group_starts` explains when a group gets them. The public
     methods are for any thread, and do not wait."""
@@ -47,6 +56,10 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         republic = server.citizen.state.identity.republic
         super().__init__(server, new_client, StepThreads(republic, new_client))
         self._starts = GroupStarts()
+        self._required: dict[str, _Required] = {}  # by dormant group
+        self._edit_checks = EditChecks(
+            new_client, lambda group: group in self._starts.started, lambda: server.running
+        )
         self._passed: dict[str, ProgramCode] = {}  # by group
         self._offered: dict[str, ProgramCode] = {}  # likewise
         self._loads: dict[str, _Load] = {}  # by the id of each host
@@ -56,9 +69,16 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         server.lifetime.callback(lazy_hosts.pop, self, None)
 
     def start(self, group: str) -> None:
-        """Another process uses a group. That counts like a use by an actor."""
-        if group not in self._starts.started and self._starts.note_use(group, is_by_actor=True):
-            self.supervise()
+        """Note that a command needs a group. See `Use.INDIRECT`."""
+        self._record_use(group, Use.INDIRECT)
+
+    def note_client_use(self, group: str) -> None:
+        """Note that a client in another process needs a group. See `Use.CLIENT`."""
+        self._record_use(group, Use.CLIENT)
+
+    def alarms(self, groups: Collection[str]) -> dict[str, str]:
+        """The alarms about these groups that apply only to this process, by name."""
+        return {**self._starts.alarms(groups), **self.variables.report_conflicts(groups)}
 
     def start_all(self) -> None:
         """Start the hosts of all groups."""
@@ -87,6 +107,7 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     def start_version(self, group: str, version: int) -> bool:
         if (code := self._offered.get(group)) is not None:  # unless another thread was faster
             self._passed[group] = code
+            self._edit_checks.request(group, version, code)
             if self.is_dormant(group) and may_become_reloader():
                 self._starts.postpone(group, lambda: False)  # its child would repeat the steps
                 return False
@@ -118,15 +139,41 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     def _note_use(self, group: str) -> None:
         if group not in self._starts.started:
             is_by_actor = current_context.get() is not None or is_in_step()
-            if self._starts.note_use(group, is_by_actor):
+            self._record_use(group, Use.INDIRECT if is_by_actor else Use.PROGRAM)
+
+    def _record_use(self, group: str, use: Use) -> None:
+        if group not in self._starts.started:
+            is_new = self._starts.note_use(group, use)
+            if is_new:
                 self.supervise()
+
+    @override
+    async def _read_groups(self, client: Client) -> dict[str, Summary]:
+        from paxos_ray.durable.calling.port import ask_island
+        from paxos_ray.durable.data.deployment_fields import required_variables_of
+
+        groups = await super()._read_groups(client)
+        required = {}
+        for name in groups.keys() - self._starts.started:
+            known = self._required.get(name)
+            if known is None or known.version != groups[name]["version"]:
+                query = query_of(name, Store.deployment, ["environment", "required_variables"])
+                names = required_variables_of(await ask_island(client, query))
+                known = _Required(groups[name]["version"], names)
+            required[name] = known
+        self._required = required
+        return groups
 
     @override
     def _wanted_hosts(self, groups: Mapping[str, Summary]) -> dict[str, str]:
         for id in self._loads.keys() - self._tasks.keys():
             del self._loads[id]
-        for name in groups:
-            self._starts.start_if_used(name)
+        self._starts.forget_unknown(groups)
+        for name, required in self._required.items():
+            if not groups[name].get("held"):
+                self._starts.start_if_used(name, self.variables.missing(name, required.names))
+            if name in self._starts.started:
+                self.variables.require_by_default(name, required.names)
         return {
             host.id: name
             for name, group in groups.items()

@@ -9,7 +9,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import Future, wait
 from dataclasses import replace
 from functools import partial
@@ -20,6 +20,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Hosts
 from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.citizen_thread import CitizenThread
+from paxos_ray.embedding.group_starts import start_alarm_name
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.server import settle
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
@@ -49,6 +50,9 @@ class LazyHosts(Hosts, Protocol):
 
     def is_dormant(self, group: str) -> bool:
         """Whether a group lacks hosts only because the program has not used it."""
+
+    def alarms(self, groups: Collection[str]) -> dict[str, str]:
+        """The alarms about these groups that apply only to this process, by name."""
 
 
 class _Ping(NamedTuple):
@@ -203,6 +207,7 @@ class Reporter:
             f"the actors {name!r} have no hosts yet: these start when the program uses them"
             for name, group in report.groups.items()
             if not group.get("held") and (hosts is None or hosts.is_dormant(name))
+            if start_alarm_name(name) not in report.program_alarms
         ]
 
     def _why_writes_wait(self) -> str:
@@ -212,7 +217,7 @@ class Reporter:
         return f"writes wait until there is more room for {self._citizen.state.settings.storage}"
 
     def _with_hosts(self, report: IslandReport, limit_s: float) -> IslandReport:
-        """The report, with the activity of the hosts that answer within this time."""
+        """The report, with the hosts' alarms and the activity of those that respond in time."""
         from paxos_ray.durable.activity import STALL_S
 
         if self._hosts is None:
@@ -229,7 +234,8 @@ class Reporter:
                     silent[id] = now - ping.sent_at
             elif ping.activity.exception() is None:
                 activity[id] = ping.activity.result()
-        return replace(report, host_activity=activity, silent_hosts=silent)
+        alarms = self._hosts.alarms(report.groups)
+        return replace(report, host_activity=activity, silent_hosts=silent, program_alarms=alarms)
 
     def _ping(self, hosts: LazyHosts, id: str) -> _Ping:
         ping = self._pings.get(id)

@@ -234,6 +234,9 @@ class IslandStatus:
     - Slots have no host, which is normal for a moment while hosts are replaced. After a first
       deployment, a restart, a restore or a `release`, this alarm waits two minutes.
     - The hosts have lost the environment of the job that deployed them.
+    - On an embedded island, a group is missing a variable from its env file, or two groups need
+      different values for one variable.
+    - A client is waiting for a group whose class the worker has not passed.
 
     There is an alarm about the island if:
 

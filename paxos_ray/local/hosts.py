@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.durable.code.group_variables import GroupVariables, SharedEnvironment
 from paxos_ray.durable.runtime.requests import host_handlers
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
@@ -53,7 +54,7 @@ def disconnect(client: Client) -> None:
     client.close(IslandShutDown("this host has ended"))
 
 
-class LocalHosts:
+class LocalHosts(SharedEnvironment):
     """The `Hosts` of an island in this process, and their supervisor. `new_client` makes a client
     of it: each host has its own, as a process has."""
 
@@ -72,6 +73,7 @@ class LocalHosts:
         self._server = server
         self._new_client = new_client
         self.processes = processes
+        self.variables = GroupVariables(server.lifetime)
         self._client: Client | None = None
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}

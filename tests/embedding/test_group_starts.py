@@ -7,7 +7,7 @@ import pytest
 import paxos_ray
 from paxos_ray import testing
 from paxos_ray.embedding import group_starts
-from paxos_ray.embedding.group_starts import MAX_IMPORT_S, QUIET_S, GroupStarts
+from paxos_ray.embedding.group_starts import MAX_IMPORT_S, QUIET_S, GroupStarts, Use
 from paxos_ray.embedding.hosts import EmbeddedHosts
 from tests.support.soon import until
 
@@ -109,7 +109,7 @@ def test_a_use_by_an_actor_counts_when_the_program_is_quiet(monkeypatch):
     now = 0.0
     starts = GroupStarts(lambda: now)
     monkeypatch.setattr(group_starts, "_is_importing", lambda: True)
-    starts.note_use("b", is_by_actor=True)
+    starts.note_use("b", Use.INDIRECT)
     now = MAX_IMPORT_S
     with starts.deploying("a"):
         pass

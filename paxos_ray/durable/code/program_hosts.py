@@ -6,12 +6,14 @@ from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
+from paxos_ray.durable.code.group_variables import SharedEnvironment
+
 if TYPE_CHECKING:
     from paxos_ray.durable.code.program_code import ProgramCode
     from paxos_ray.durable.data.deployment_fields import Deployed
 
 
-class ProgramHosts(ABC):
+class ProgramHosts(SharedEnvironment, ABC):
     """The `Hosts` of an embedded island. Its methods are for any thread."""
 
     @abstractmethod

@@ -24,8 +24,14 @@ from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.lazy_hosts import note_use
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.code.group_variables import SharedEnvironment
 from paxos_ray.durable.code.program_code import ProgramCode
-from paxos_ray.durable.data.deployment_fields import Code, Deployment, source_of
+from paxos_ray.durable.data.deployment_fields import (
+    Code,
+    Deployment,
+    required_variables_of,
+    source_of,
+)
 from paxos_ray.durable.deploy import plans
 from paxos_ray.durable.deploy.class_warnings import (
     warn_of_arguments,
@@ -46,7 +52,7 @@ from paxos_ray.durable.deploy.settings import checked_settings, with_class_optio
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.transfer import upload
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.machines.actors.calls import Store, change_of, query_of
+from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, IslandHeld
@@ -228,7 +234,7 @@ class _Deployer:
         hosts = self._new_number_of_hosts(group)
         if new is not None and files is not None:
             upload(client, name, files)  # first, since a full island refuses it
-        client.link.hosts.set_variables(wanted.variable_values)
+        self._set_variables(new or (group.deployment if group else {}))
         self._offer_code(code)
         # Limits come before the code that needs them, unless the group does not exist until then.
         if group is not None:
@@ -285,6 +291,18 @@ class _Deployer:
         stored = cast(StoredDeployment, new)
         change = change_of(self._name, Store.deploy, id, replaced, stored, hosts)
         return call_store(self._client, change, TIMEOUT_S)
+
+    def _set_variables(self, deployment: Mapping[str, Any]) -> None:
+        """If the hosts are threads of this process, give it the variables of the env files."""
+        hosts = self._client.link.hosts
+        if not isinstance(hosts, SharedEnvironment):
+            return
+        values = self._wanted.variable_values
+        hosts.variables.require(self._name, required_variables_of(deployment))
+        if values:
+            hosts.variables.assign(self._name, values)
+            hosts.set_variables(values)
+            hosts.variables.report_conflicts(call_store(self._client, ALL_SUMMARIES, TIMEOUT_S))
 
     def _offer_code(self, code: Code) -> None:
         """Let the hosts in this program, if any, run the class itself instead of a copy."""

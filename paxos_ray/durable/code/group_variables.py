@@ -1,0 +1,125 @@
+"""Tracks which group each environment variable is meant for, when hosts share a process.
+
+On Ray, each group has its own processes. On embedded and test islands, all groups read the same
+`os.environ`, so one group's env file can overwrite a variable of another group, or appear to supply
+one that is missing. Values are secrets: they are compared in memory and never logged.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+
+log = logging.getLogger("paxos_ray")
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Assignment:
+    """A group's env file changed a variable. Without env files, it would be `program_value`."""
+
+    owner: GroupVariables
+    group: str
+    name: str
+    value: str = field(repr=False)
+    program_value: str | None = field(repr=False)
+
+
+_assignments: list[_Assignment] = []  # for all islands in this process, oldest first
+
+
+class GroupVariables:
+    """The variables that the groups of one island expect during its `lifetime`. Thread-safe."""
+
+    def __init__(self, lifetime: ExitStack) -> None:
+        self._lifetime = lifetime
+        # By group and name. None means that the group relies on the program's own value.
+        self._expected: dict[str, dict[str, str | None]] = {}
+        self._logged: dict[str, object] = {}
+
+    def missing(self, group: str, required: Iterable[str]) -> list[str]:
+        """Return the required names that neither the program nor the group's env file set."""
+        expected = self._expected.get(group, {})
+        return [
+            name for name in required if expected.get(name) is None and _program_value(name) is None
+        ]
+
+    def require(self, group: str, names: Iterable[str]) -> None:
+        """Record that a group depends on exactly these variables."""
+        expected = self._expected.get(group, {})
+        self._expected[group] = {name: expected.get(name) for name in names}
+
+    def require_by_default(self, group: str, names: Iterable[str]) -> None:
+        """Record a stored group's variables, unless the program has deployed it."""
+        self._expected.setdefault(group, dict.fromkeys(names))
+
+    def assign(self, group: str, values: Mapping[str, str]) -> None:
+        """Record that a group's env file is about to set these values."""
+        self._expected[group] = {**self._expected.get(group, {}), **values}
+        for name, value in values.items():
+            if os.environ.get(name) != value:
+                assignment = _Assignment(self, group, name, value, _program_value(name))
+                _assignments.append(assignment)
+                self._lifetime.callback(_assignments.remove, assignment)
+
+    def report_conflicts(self, groups: Collection[str]) -> dict[str, str]:
+        """Return alarms, by name, for those groups that see another group's values. Logs each
+        alarm the first time."""
+        alarms = {}
+        for group in groups:
+            for other, names in self._overwritten(group).items():
+                alarms[f"the variables of the actors {group!r} and {other}"] = (
+                    f"the actors {group!r} and {other} need different values for "
+                    f"{', '.join(names)}. They share a process, so both now get the values from "
+                    f"the env file of {other}. Use a different variable name for each group, or "
+                    "run the groups in separate processes or on Ray"
+                )
+        token = object()
+        for message in alarms.values():
+            first = self._logged.setdefault(message, token)  # atomic, so only one thread logs
+            if first is token:
+                log.warning("%s", message)
+        return alarms
+
+    def _overwritten(self, group: str) -> dict[str, list[str]]:
+        """The group's overwritten variables, keyed by a description of the other group."""
+        overwritten: dict[str, list[str]] = {}
+        for name, value in self._expected.get(group, {}).items():
+            current = _current_assignment(name)
+            if current is None or (current.owner, current.group) == (self, group):
+                continue
+            if current.value != (current.program_value if value is None else value):
+                place = "" if current.owner is self else " on another island"
+                overwritten.setdefault(f"{current.group!r}{place}", []).append(name)
+        return overwritten
+
+
+class SharedEnvironment:
+    """A base class for `Hosts` that run as threads of this process."""
+
+    variables: GroupVariables
+
+
+def describe_missing(group: str, names: Iterable[str]) -> str:
+    """The alarm and error message for a group whose required variables are not set."""
+    return (
+        f"the actors {group!r} cannot start without the variables {', '.join(names)}, so their "
+        "work waits. These came from an env file, and the island does not store values. Pass the "
+        "class with that env_file again, or set them in this process. If they are no longer "
+        "needed, pass adopt_environment=True with the current env_file, or with env_file=[]"
+    )
+
+
+def _current_assignment(name: str) -> _Assignment | None:
+    value = os.environ.get(name)
+    for assignment in _assignments[::-1]:
+        if assignment.name == name and assignment.value == value:
+            return assignment
+    return None
+
+
+def _program_value(name: str) -> str | None:
+    assignment = _current_assignment(name)
+    return os.environ.get(name) if assignment is None else assignment.program_value

@@ -1,0 +1,103 @@
+"""Runs `spot_check` in the background for groups whose code has changed.
+
+The check depends on what is stored, not on which process deployed the edit. That process may have
+been a reloader's parent or a short script, so every start checks again while runs from earlier code
+are waiting.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
+
+from paxos_ray.client.client import Client
+from paxos_ray.machines.errors import UnknownObject, format_error
+from paxos_ray.machines.values.reprs import escaped
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.code.program_code import ProgramCode
+    from paxos_ray.durable.data.deployment_fields import Deployed
+
+log = logging.getLogger("paxos_ray")
+
+START_DELAY_S = 1.0
+"""Keeps the check from delaying the program's startup and first results."""
+
+_BREAKPOINT_NAMES: Final = frozenset({"breakpoint", "set_trace"})
+
+
+class EditChecks:
+    """Checks one group at a time, once it `has_started`, while the island `is_running`."""
+
+    def __init__(
+        self,
+        new_client: Callable[[], Client],
+        has_started: Callable[[str], bool],
+        is_running: Callable[[], bool],
+    ) -> None:
+        self._new_client = new_client
+        self._has_started = has_started
+        self._is_running = is_running
+        self._requested: dict[str, tuple[int, ProgramCode]] = {}
+        self._client: Client | None = None
+        self._lock = threading.Lock()
+
+    def request(self, group: str, version: int, code: ProgramCode) -> None:
+        """Schedule a check of the code that the program passed as this version. Does not block."""
+        is_repeated = self._requested.get(group) == (version, code)
+        self._requested[group] = version, code
+        if version > 1 and not is_repeated:
+            arguments = group, version, code
+            with suppress(RuntimeError):  # the interpreter is exiting
+                threading.Thread(
+                    target=self._run, args=arguments, name="paxos_ray edit check", daemon=True
+                ).start()
+
+    def _run(self, group: str, version: int, code: ProgramCode) -> None:
+        while True:
+            time.sleep(START_DELAY_S)
+            if not self._is_running() or self._requested[group] != (version, code):
+                return
+            if self._has_started(group):
+                break
+        try:
+            with self._lock, suppress(UnknownObject):  # the group was retired
+                self._check(group, version, code)
+        except Exception as error:  # noqa: BLE001 - the check is only advice
+            if self._is_running():
+                log.warning(
+                    "could not check whether the waiting runs of the actors %r can resume after "
+                    "the code change. Use paxos_ray.check_runs to find out. %s",
+                    group,
+                    escaped(format_error(error)),
+                )
+
+    def _check(self, name: str, version: int, code: ProgramCode) -> None:
+        from paxos_ray.durable.deploy.plans import read_group
+
+        self._client = self._client or self._new_client()
+        group = read_group(self._client, name)
+        if group is None or group.version != version or _has_breakpoint(code):
+            return
+        summary = group.summary
+        has_older_runs = bool(summary.get("versions", {}).keys() - {version})
+        if has_older_runs or summary["timers"] or summary["waiting"]:
+            from paxos_ray.durable.checking.spot_check import spot_check
+
+            deployment = cast("Deployed", {**group.deployment, "id": group.id, "version": version})
+            spot_check(self._client, name, deployment, has_older_runs)
+
+
+def _has_breakpoint(code: ProgramCode) -> bool:
+    """Adding a breakpoint is an edit too, and must not open a debugger for each waiting run."""
+    from paxos_ray.machines.pickling.bytecode import nested_code
+
+    return any(
+        _BREAKPOINT_NAMES.intersection(block.co_names)
+        for function in code.survey.functions
+        for block in nested_code(function.__code__)
+    )
