@@ -181,9 +181,6 @@ class Hosts(Protocol):
     def now_ms(self) -> int:
         """The wall clock of hosts, in milliseconds since 1970."""
 
-    def set_variables(self, variables: Mapping[str, str]) -> None:
-        """If the hosts run in this process, set environment variables until the island ends."""
-
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Raises `InvalidArgument` if no host could be started with these options."""
 

@@ -133,6 +133,15 @@ class GroupStarts:
         with self._lock:
             return group not in self.started and group not in self._written
 
+    def may_pass_class(self, group: str) -> bool:
+        """Whether the program is passing a group's class for the first time, or may be about to."""
+        with self._lock:
+            if group in self.started:
+                return False
+            if group in self._deploying:
+                return True
+            return not (self._wants_all or group in self._postponed or self._is_quiet())
+
     def alarms(self, groups: Collection[str]) -> dict[str, str]:
         """Alarms, by name, for those of these groups that are needed but cannot start."""
         return {

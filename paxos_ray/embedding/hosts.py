@@ -76,6 +76,11 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         """Note that a client in another process needs a group. See `Use.CLIENT`."""
         self._record_use(group, Use.CLIENT)
 
+    def may_pass_class(self, group: str) -> bool:
+        """Whether the program is passing a group's class for the first time, or may be about to.
+        The group need not exist."""
+        return self._starts.may_pass_class(group)
+
     def alarms(self, groups: Collection[str]) -> dict[str, str]:
         """The alarms about these groups that apply only to this process, by name."""
         return {**self._starts.alarms(groups), **self.variables.report_conflicts(groups)}

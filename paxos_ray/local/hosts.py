@@ -23,7 +23,7 @@ from paxos_ray.local.server import Done, IslandServer
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.errors import InvalidClass, format_error
-from paxos_ray.process_changes import Hold, set_variables
+from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import IslandShutDown, PaxosError
 from paxos_ray.wire.requests import REQUEST, PlainRequest, parse_request
@@ -124,10 +124,6 @@ class LocalHosts(SharedEnvironment):
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""
         return self._server.now_ms
-
-    def set_variables(self, variables: Mapping[str, str]) -> None:
-        """See `Hosts.set_variables`."""
-        set_variables(variables, until=self._server.lifetime)
 
     def check_options(self, options: Mapping[str, Any]) -> None:
         """Ray's options have no effect here."""

@@ -115,7 +115,8 @@ def test_an_undone_edit_counts_and_withdraws_its_migration(restart, run_as, capl
     restart().actors("carts", run_as("__main__", SWAPPED).Cart)
     carts = restart().actors("carts", run_as("__main__", SHOP).Cart)
     assert carts["b"].read() == ("tea", True, "first")
-    assert not caplog.records
+    (warning,) = caplog.messages
+    assert "withdraws the migration rename" in warning
 
 
 def test_a_cell_runs_twice(embed, run_as, caplog):

@@ -108,3 +108,17 @@ def test_a_client_causes_no_warning_while_the_worker_starts(island, monkeypatch,
     island.actors("summaries", Reports)  # the supervisor runs meanwhile
     assert not has_hosts(island)
     assert "'reports'" not in caplog.text
+
+
+def test_a_class_is_expected_until_it_is_passed_or_the_program_is_ready(island, monkeypatch):
+    hosts = island._running.hosts
+    assert not hosts.may_pass_class("reports")
+    monkeypatch.setattr(group_starts, "QUIET_S", 3_600)
+    assert hosts.may_pass_class("reports")
+    island.actors("reports", Reports)
+    assert not hosts.may_pass_class("reports")
+    assert hosts.may_pass_class("unknown")
+    hosts.start_all()
+    assert not hosts.may_pass_class("unknown")
+    with hosts.deploying("unknown"):
+        assert hosts.may_pass_class("unknown")

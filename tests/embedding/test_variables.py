@@ -156,3 +156,16 @@ def test_a_test_island_warns_about_different_values(env_file, caplog):
         island.actors("trials", Till, env_file=env_file(TRIAL))
         island.actors("tills", Till, env_file=env_file(LIVE))
     assert all(word in caplog.text for word in ("'trials'", "'tills'", "TILL_KEY"))
+
+
+@pytest.mark.parametrize("value", [LIVE, TRIAL], ids=["same", "different"])
+@pytest.mark.parametrize("order", [1, -1])
+def test_islands_can_shut_down_in_any_order(env_file, embed, value, order):
+    islands = [(embed("shop"), LIVE), (embed("lab"), value)]
+    for island, key in islands:
+        island.actors("tills", Till, env_file=env_file(key))
+    (first, _), (last, key) = islands[::order]
+    first.shutdown()
+    assert os.environ.get("TILL_KEY") == key
+    last.shutdown()
+    assert os.environ.get("TILL_KEY") is None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -16,18 +17,18 @@ from dataclasses import dataclass, field
 log = logging.getLogger("paxos_ray")
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, slots=True)
 class _Assignment:
-    """A group's env file changed a variable. Without env files, it would be `program_value`."""
+    """A group's env file set a variable. Without env files, it would be `program_value`."""
 
     owner: GroupVariables
     group: str
-    name: str
     value: str = field(repr=False)
     program_value: str | None = field(repr=False)
 
 
-_assignments: list[_Assignment] = []  # for all islands in this process, oldest first
+_assignments: dict[str, list[_Assignment]] = {}  # by name, oldest first, for all islands
+_lock = threading.RLock()
 
 
 class GroupVariables:
@@ -56,13 +57,17 @@ class GroupVariables:
         self._expected.setdefault(group, dict.fromkeys(names))
 
     def assign(self, group: str, values: Mapping[str, str]) -> None:
-        """Record that a group's env file is about to set these values."""
+        """Set the variables from a group's env file until the island shuts down."""
         self._expected[group] = {**self._expected.get(group, {}), **values}
-        for name, value in values.items():
-            if os.environ.get(name) != value:
-                assignment = _Assignment(self, group, name, value, _program_value(name))
-                _assignments.append(assignment)
-                self._lifetime.callback(_assignments.remove, assignment)
+        with _lock:
+            for name, value in values.items():
+                assignment = _Assignment(self, group, value, _program_value(name))
+                earlier = _assignments.get(name, [])
+                if all(other.owner is not self for other in earlier):
+                    self._lifetime.callback(self._restore, name)
+                others = [other for other in earlier if (other.owner, other.group) != (self, group)]
+                _assignments[name] = [*others, assignment]
+                os.environ[name] = value
 
     def report_conflicts(self, groups: Collection[str]) -> dict[str, str]:
         """Return alarms, by name, for those groups that see another group's values. Logs each
@@ -82,6 +87,20 @@ class GroupVariables:
             if first is token:
                 log.warning("%s", message)
         return alarms
+
+    def _restore(self, name: str) -> None:
+        """Hand a variable back to another island or the program, unless the program changed it."""
+        with _lock:
+            current = _current_assignment(name)
+            remaining = [other for other in _assignments[name] if other.owner is not self]
+            _assignments[name] = remaining
+            if current is None:
+                return
+            value = remaining[-1].value if remaining else current.program_value
+            if value is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = value
 
     def _overwritten(self, group: str) -> dict[str, list[str]]:
         """The group's overwritten variables, keyed by a description of the other group."""
@@ -113,13 +132,14 @@ def describe_missing(group: str, names: Iterable[str]) -> str:
 
 
 def _current_assignment(name: str) -> _Assignment | None:
-    value = os.environ.get(name)
-    for assignment in _assignments[::-1]:
-        if assignment.name == name and assignment.value == value:
-            return assignment
-    return None
+    with _lock:
+        assignments = _assignments.get(name)
+        if assignments and assignments[-1].value == os.environ.get(name):
+            return assignments[-1]
+        return None
 
 
 def _program_value(name: str) -> str | None:
-    assignment = _current_assignment(name)
-    return os.environ.get(name) if assignment is None else assignment.program_value
+    with _lock:
+        assignment = _current_assignment(name)
+        return os.environ.get(name) if assignment is None else assignment.program_value

@@ -301,7 +301,6 @@ class _Deployer:
         hosts.variables.require(self._name, required_variables_of(deployment))
         if values:
             hosts.variables.assign(self._name, values)
-            hosts.set_variables(values)
             hosts.variables.report_conflicts(call_store(self._client, ALL_SUMMARIES, TIMEOUT_S))
 
     def _offer_code(self, code: Code) -> None:
