@@ -15,6 +15,7 @@ import sys
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema import rows
+from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.holders import STEP, tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import PermitRow
@@ -57,7 +58,7 @@ from tests.machines.shop import Shop
 from tests.released import store_outcomes
 from tests.released.installed import NEWEST, unpacked
 
-LEVELS = 16, 17, 18, 18, 18, 18
+LEVELS = 17, 18, 19, 19, 19, 19
 """The level at which each log begins. Halfway through, it is raised to the highest."""
 ACTIONS = 400
 IDLE_MS = 3_000
@@ -350,6 +351,16 @@ class Player:
         group.change("stop_admission", "", self.any(False, False, True))
         group.commit(run.key, runs, early=[run.name], handled=handled)
         group.change("stop_admission", "", False)
+
+    def play_erasure(self) -> None:
+        """Erase an actor, and replace its host, whose commits the store would now reject."""
+        if self.level < Feature.ERASURE or self.chance.random() > 0.3:
+            return
+        run = self.run()
+        cursor = tuple(ErasureCursor())
+        while cursor is not None:
+            _, cursor = ErasureProgress._make(run.group.change("erase", run.key, cursor))
+        run.group.replace_host(IDLE_MS)
 
     def play_keyed_signal(self) -> None:
         run = self.run(*self.any(BEGUN, STATES))
