@@ -74,7 +74,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     UnknownObject,
 )
-from paxos_ray.machines.level import FIRST, Feature
+from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
@@ -287,17 +287,15 @@ class ActorMethod(ObjectMethod):
 
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         """The operation for these arguments, and the feature level that it needs."""
-        level = FIRST
         if self._options is not NO_OPTIONS:
             self._options.check_not_for_start()
             if self._options.create is False:
                 kwargs = {**kwargs, MUST_EXIST: True}
-                level = Feature.EXISTING_ACTORS
         if in_replicated_method():  # it can use neither the island nor Ray
             payload = pack_arguments(
                 None, self._method, args, kwargs, self._known_classes, may_be_large=False
             )
-            return (self._object, self._method, (payload,)), level
+            return (self._object, self._method, (payload,)), FIRST
         payload = pack_arguments(
             self._client, self._method, args, kwargs, self._known_classes, may_be_large=True
         )
@@ -308,7 +306,7 @@ class ActorMethod(ObjectMethod):
         # check. In a long one, the search for these three letters is slower than that check itself.
         if len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0:
             self.references.warn_of_nested(self._method, payload, args, kwargs)
-        return (self._object, self._method, (payload,)), level
+        return (self._object, self._method, (payload,)), FIRST
 
     def _known_classes(self) -> Catalogue | None:
         if in_replicated_method():

@@ -22,7 +22,7 @@ from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.run_requests import RunRequests
-from paxos_ray.durable.workflows.search import level_for, read_page
+from paxos_ray.durable.workflows.search import read_page
 from paxos_ray.machines.actors import calls
 from paxos_ray.machines.actors.calls import Store, change_of, wire_name
 from paxos_ray.machines.actors.schema.dependency_rows import PARENT_FIRST, RETAINED, RunDependencies
@@ -59,7 +59,6 @@ def list_runs(
     """List any number of runs, in the order of `Actors.runs`. Each is yielded as soon as a query
     has found it."""
     waiter = Blocking(actors._client)  # noqa: SLF001 - it stands beside the handle
-    finish(waiter.require(level_for(wanted), timeout_s))
     ask = waiter.reader(actors.name, timeout_s)
     while before and most:
         runs, before = finish(read_page(ask, wanted, before, min(most, _PAGE_RUNS), max_queries=1))
@@ -155,9 +154,8 @@ class Bulk:
         """Whether the island is new enough to spare the runs on which others depend."""
 
     def find(self, wanted: RunFilter) -> list[Listed]:
-        """All matching runs, the latest first. Raises `TimedOut`, `UpgradeNeeded`."""
+        """All matching runs, the latest first. Raises `TimedOut`."""
         waiter = Blocking(self._client)
-        finish(waiter.require(level_for(wanted), self._timeout_s))
         ask = waiter.reader(self._actors.name, self._timeout_s)
         listed: list[Listed] = []
         before = maxsize
@@ -267,8 +265,6 @@ class Bulk:
 
     def _dependencies_of(self, runs: Sequence[Listed]) -> dict[int, RunDependencies]:
         """The dependencies of the runs, by their numbers."""
-        if not self.knows_dependencies:
-            return {run.number: RunDependencies() for run in runs}
         ask = Blocking(self._client).reader(self._actors.name, self._timeout_s)
         found: list[Fields] = []
         for start in range(0, len(runs), _PAGE_RUNS):

@@ -23,7 +23,7 @@ FIRST: Final = 1
 LEVEL: Final = 19
 """The highest level that this release knows."""
 
-OLDEST_SERVED: Final = 17
+OLDEST_SERVED: Final = 18
 """The level of the oldest release whose processes can run beside those of this one. Callers take
 the features up to this level for granted, because a client uses no island below it. An island that
 was stored with a lower level is raised when it starts."""

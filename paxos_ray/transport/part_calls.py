@@ -4,7 +4,7 @@ Ray passes each large answer through that store. It deletes the objects that nob
 a second, or when there are a hundred. So a quick copy keeps hundreds of MB there, although its
 reader holds only two parts, and the memory of both processes includes the pages that they touch.
 
-The parts therefore go by a line. Without one, as with a donor of 0.13 or 0.14, they go by Ray at a
+The parts therefore go by a line. Without one, as with a donor of 0.14, they go by Ray at a
 limited rate. A request whose line breaks or stays silent is repeated by Ray, so a bad line never
 fails a copy. The line is not supervised by echoes as others are: a copy of pages begins again when
 an answer is lost, so it is better to wait for a donor that has paused.

@@ -201,7 +201,7 @@ class UpgradeNeeded(IslandError, RuntimeError):
 def older_citizens_error(island: str, ids: list[str]) -> UpgradeNeeded:
     """The error for an island in which these citizens are too old to run beside this release."""
     return UpgradeNeeded(
-        f"island {island!r} has citizens of paxos_ray 0.12 or earlier ({', '.join(sorted(ids))}), "
+        f"island {island!r} has citizens of paxos_ray 0.13 or earlier ({', '.join(sorted(ids))}), "
         "which cannot run beside this release. Either upgrade it through 0.14: install that on "
         "every node, and run its `paxos-ray renew`. Or, if it is stored, run `paxos-ray shutdown` "
         "and launch it with this release; if not, make a backup with the island's own release, "

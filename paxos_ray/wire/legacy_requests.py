@@ -1,6 +1,6 @@
-"""Translates between `requests` and the calls by which releases 0.13 and 0.14 ask for the same.
+"""Translates between `requests` and the calls by which release 0.14 asks for the same.
 
-Those releases have no requests. They call methods with positional arguments, and a further argument
+That release has no requests. It calls methods with positional arguments, and a further argument
 often gives a method another meaning. This module serves both directions:
 
 - **To an older actor.** A caller cannot know an actor's release in advance, because Ray may restart
@@ -36,11 +36,10 @@ from paxos_ray.wire.requests import Request, RowsAnswer
 
 _PAGES: Final = b"\x00pages 1\x00"
 """A request for pages follows this prefix, as the source of the position from which rows are asked
-for. A donor of 0.13 takes that for another file, and answers with its first rows."""
+for."""
 
 # The answers of `freeze` differ only in their number of fields.
 _SNAPSHOT_FIELDS: Final = 3
-_PAGE_FIELDS: Final = 4
 
 _SURVEY_TIMEOUT_S: Final = 1.0
 
@@ -107,7 +106,7 @@ def answer_from(request: Request[Any], result: Any) -> Any:
         case requests.ReadRows():
             return RowsAnswer(part=result)
         case requests.ReadPages():
-            return result if len(result) == _PAGE_FIELDS else None
+            return result or None
         case requests.ReadSamples():
             return result.samples
         case requests.ReadEvents():

@@ -45,7 +45,7 @@ by the method, so they need a second one. Their handlers may run in several thre
 
 READ_PART: Final = "read_part"
 """The method of a citizen's lines for the `PART_REQUESTS`, see `transport.part_calls`. Its
-arguments are the fields of a `PlainRequest`. Citizens of 0.13 and 0.14 lack it."""
+arguments are the fields of a `PlainRequest`. Citizens of 0.14 lack it."""
 
 PART_INTERVAL_S: Final = 0.05
 """The least time from one part of a copy to the next, if they go by Ray. Its object store then has

@@ -50,6 +50,9 @@ SERVED = [*COMMITS][-2:]
 
 OLDEST_SERVED_RELEASE, NEWEST = SERVED
 
+BRIDGE = "0.14.0"
+"""The last release that can renew a running island of any earlier release."""
+
 ROOT = Path(__file__).parents[2]
 CLIENT = Path(__file__).with_name("client.py")
 UNPACKED = ROOT / ".pytest_cache" / "releases"

@@ -1,4 +1,4 @@
-"""A running group of release 0.13.0 changes to source, and loses nothing."""
+"""A running group of release 0.14.0 changes to source, and loses nothing."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ WORKFLOWS = "pinned", "following"
 
 
 def test_a_running_group_changes_to_source(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, "0.13.0")
+    packages = Packages(tmp_path, "0.14.0")
     with old_and_new(packages) as (old, new):
         for client, fee in ((old, 10), (new, 20)):
             package = tmp_path / "checkouts" / str(fee) / "bank"

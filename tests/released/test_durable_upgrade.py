@@ -10,7 +10,6 @@ import pytest
 import paxos_ray
 from tests.released.installed import (
     CITIZENS,
-    NEWEST,
     OLDEST_SERVED_RELEASE,
     RENEW,
     Packages,
@@ -86,7 +85,8 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
 
 def test_an_old_host_takes_starts_and_goes_on_with_early_runs(tmp_path: Path) -> None:
     """The island has the highest level, so its new hosts give runs early activations."""
-    packages = Packages(tmp_path, NEWEST)
+    release = "0.14.0"  # the last one without early activations
+    packages = Packages(tmp_path, release)
     packages.upgrade()
     with old_and_new(packages) as (old, new):
         new.ask("str(island := paxos_ray.launch('shop', 1, progress=False))")
@@ -103,13 +103,13 @@ def test_an_old_host_takes_starts_and_goes_on_with_early_runs(tmp_path: Path) ->
 
         first, second = until(lambda: len(found := hosts()) == 2 and found)
         start(range(KEYS, 2 * KEYS))
-        packages.install_beside(NEWEST)
+        packages.install_beside(release)
         new.ask(f"os.kill({first}, 9), os.kill({second}, 9)")
-        until(lambda: set(hosts().values()) == {NEWEST})
+        until(lambda: set(hosts().values()) == {release})
         start(range(2 * KEYS, 3 * KEYS))
         new.ask("str([run.signal('go') for run in runs])")
         results = new.ask("[run.result(LIMIT_S) for run in runs]")
-        assert results == [[paxos_ray.__version__, NEWEST]] * KEYS + [[NEWEST, NEWEST]] * KEYS
+        assert results == [[paxos_ray.__version__, release]] * KEYS + [[release, release]] * KEYS
 
 
 def go_there_and_back(packages: Packages, old: Program) -> None:

@@ -1,4 +1,4 @@
-"""`wire.legacy_requests` agrees with the real packages of the releases that have no requests."""
+"""`wire.legacy_requests` agrees with the real package of release 0.14, which has no requests."""
 
 from __future__ import annotations
 
@@ -39,6 +39,7 @@ from unittest.mock import Mock
 
 import paxos_ray
 from paxos_ray.citizen.endpoints import CitizenEndpoints
+from paxos_ray.citizen.snapshots.pages import PageFetcher, PageRequest
 from paxos_ray.citizen.snapshots.rows import RowFetcher
 from paxos_ray.coordinator.coordinator import Coordinator
 from paxos_ray.coordinator.deputy import Deputy
@@ -66,13 +67,10 @@ for entry, method, signed in calls:
 made, peer = {}, Mock()
 RowFetcher(peer, CopyPosition(b"source", 3, 9), with_references=True)._ask()
 made["ReadRows"] = "freeze", peer.freeze.remote.call_args.args
-if paxos_ray.__version__ != "0.13.0":
-    from paxos_ray.citizen.snapshots.pages import PageFetcher, PageRequest
-
-    fetcher = PageFetcher(peer, None, lambda: None)
-    fetcher._request = PageRequest(b"ticket", (b"one", b"two"))
-    fetcher._ask()
-    made["ReadPages"] = "freeze", peer.freeze.remote.call_args.args
+fetcher = PageFetcher(peer, None, lambda: None)
+fetcher._request = PageRequest(b"ticket", (b"one", b"two"))
+fetcher._ask()
+made["ReadPages"] = "freeze", peer.freeze.remote.call_args.args
 peer.progress.remote().wait().environment = "job", "", {}
 RayEnvironments("island", lambda: peer, None).of_launcher(1.0)
 made["ReadEnvironment"] = "progress", peer.progress.remote.call_args.args
@@ -88,8 +86,7 @@ sys.stdout.buffer.write(seal((taken, made)))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", ["0.13.0", "0.14.0"])
-def test_the_release_takes_and_makes_these_calls(version: str) -> None:
+def test_the_release_takes_and_makes_these_calls() -> None:
     calls, expected = [], []
     for form in (BASELINE_VERSION, VERSION):
         for each in EXAMPLES:
@@ -98,7 +95,7 @@ def test_the_release_takes_and_makes_these_calls(version: str) -> None:
         for name, (method, arguments) in OLD_CALLS.items():
             calls.append((BY_NAME[name].entry, method, pack(NO_SECRET, method, arguments, form)))
             expected.append(arguments)
-    release = unpacked(version)
+    release = unpacked("0.14.0")
     ran = run_program(PROGRAM, str(release), input=pickle.dumps((calls, EVENTS)), package=release)
     assert ran.returncode == 0, ran.stderr.decode()
     taken, made = unseal(ran.stdout)
@@ -140,11 +137,6 @@ PAGES = b"ticket", 8, 1_000, [(0, b"page")]
 def test_the_answers_of_a_donor_have_their_old_forms(name: str, answer: Any, result: Any) -> None:
     assert old_result(BY_NAME[name], answer) == result
     assert answer_from(BY_NAME[name], result) == answer
-
-
-@pytest.mark.parametrize("result", [PART, SNAPSHOT])
-def test_a_donor_that_does_not_know_pages_has_refused_them(result: Any) -> None:
-    assert answer_from(BY_NAME["ReadPages"], result) is None
 
 
 @pytest.mark.parametrize("arguments", [(True, True), (True, True, True)])

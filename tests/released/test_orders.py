@@ -1,4 +1,4 @@
-"""An island of release 0.13.0 with state files is upgraded while it has pinned runs, tenants,
+"""An island of release 0.14.0 with state files is upgraded while it has pinned runs, tenants,
 handlers and families. All tests look at the same island, after the upgrade."""
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def begin_runs(shop: Shop) -> None:
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     """The runs have begun with code that charges euros. The current code charges cents."""
     folder = tmp_path_factory.mktemp("orders")
-    packages = Packages(folder, "0.13.0")
+    packages = Packages(folder, "0.14.0")
     with old_and_new(packages) as (old, new):
         shop = Shop(old, new, folder)
         for client in (old, new):
@@ -99,7 +99,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
 
         new.ask("(orders := (island := paxos_ray.attach('shop')).actors('orders'))")
         old_hosts = new.ask(HOST_PIDS)
-        assert new.ask("island._client.level") == 17
+        assert new.ask("island._client.level") == 18
         packages.install_beside()
         new.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
         assert not set(new.ask(HOST_PIDS)) & set(old_hosts)

@@ -11,7 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released.installed import NEWEST, Failed, Packages, old_and_new, release_of
+from tests.released.installed import SERVED, Failed, Packages, old_and_new, release_of
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import until
 
@@ -59,9 +59,10 @@ def test_stored_runs_go_on(stored: Path, name: str, tmp_path: Path) -> None:
     until(lambda: group.inspect("clock").timers[0].due.timestamp() > time.time())
 
 
-def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, NEWEST)
-    program = HERE / NEWEST / "classes" / "pipelines.py"
+@pytest.mark.parametrize("version", SERVED, ids=["oldest", "newest"])
+def test_runs_go_on_through_a_live_upgrade(version: str, tmp_path: Path) -> None:
+    packages = Packages(tmp_path, version)
+    program = HERE / version / "classes" / "pipelines.py"
     with old_and_new(packages) as (old, new):
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(program)!r}))")
@@ -76,8 +77,9 @@ def test_runs_go_on_through_a_live_upgrade(tmp_path: Path) -> None:
 
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(PARCELS)!r}))")
-        with pytest.raises(Failed, match="UpgradeNeeded"):
-            new.ask("str(deploy_parcels(island))")
+        if version == "0.14.0":  # it has no live queries
+            with pytest.raises(Failed, match="UpgradeNeeded"):
+                new.ask("str(deploy_parcels(island))")
 
         packages.install_beside()
         new.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")

@@ -1,4 +1,4 @@
-"""It does not matter which release has launched an island. It is renewed to the newest release, and
+"""It does not matter which release has launched an island. It is renewed to release 0.14, and
 then to this one, although Ray restarts its processes from the classes of the first."""
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ import pytest
 import paxos_ray
 from paxos_ray.machines import LEVEL
 from tests.released.installed import (
+    BRIDGE,
     CITIZENS,
     DEPUTY,
-    NEWEST,
     RENEW,
     Failed,
     Packages,
@@ -75,16 +75,16 @@ def launch_and_renew(packages: Packages, first: Program, old: Program, storage: 
     # Ray keeps the processes of tasks, which have then loaded the first release.
     assert sorted(first.ask("ray.get([sell.remote(island) for _ in range(2)])")) == [1, 2]
     until(lambda: has_deputy(first))  # else it could load modules of both releases
-    packages.install_beside(NEWEST)
+    packages.install_beside(BRIDGE)
     old.ask("str(island := paxos_ray.attach('shop'))")
     old.ask(RENEW)
-    assert releases_of_citizens(old) == {NEWEST}
+    assert releases_of_citizens(old) == {BRIDGE}
 
 
 def test_an_island_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
     packages = Packages(tmp_path, "0.3.0")
     with cluster(packages) as start_client:
-        first, old, new = map(start_client, (packages.old, packages.of(NEWEST), packages.new))
+        first, old, new = map(start_client, (packages.old, packages.of(BRIDGE), packages.new))
         launch_and_renew(packages, first, old, tmp_path / "storage")
         for name, made in HANDLES.items():
             old.ask(f"str({name} := {made})")
@@ -103,7 +103,7 @@ def test_an_island_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
         new.ask(f"os.kill({pid}, 9)")
         pids = "[each.pid for each in island.status().citizens if each.id == last.id]"
         until(lambda: new.ask(pids) not in ([], [None], [pid]))
-        assert releases_of_citizens(new) == {NEWEST, paxos_ray.__version__}
+        assert releases_of_citizens(new) == {BRIDGE, paxos_ray.__version__}
 
         renewed = new.ask(RENEW)
         assert len(renewed) == 3 and not set(renewed) & set(citizens)
@@ -128,7 +128,7 @@ def test_an_island_of_the_first_release_is_upgraded(tmp_path: Path) -> None:
         first.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
         assert first.ask(increment) == 1
         until(lambda: has_deputy(first))
-        packages.install_beside(NEWEST)
+        packages.install_beside(BRIDGE)
         first.ask(RENEW)
 
         packages.install_beside()

@@ -10,9 +10,9 @@ import pytest
 import paxos_ray
 from paxos_ray.machines import LEVEL
 from tests.released.installed import (
+    BRIDGE,
     CITIZENS,
     COMMITS,
-    NEWEST,
     RENEW,
     Failed,
     Packages,
@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 HERE = Path(__file__).parent
 TOO_OLD = [*COMMITS][-3]
-REFUSAL = r"has citizens of paxos_ray 0\.12 or earlier .* through 0\.14.*shutdown.* backup"
+REFUSAL = r"has citizens of paxos_ray 0\.13 or earlier .* through 0\.14.*shutdown.* backup"
 ATTACH = "(island := paxos_ray.attach('shop'))"
 HAS_STATE_FILES = "all(not c.conversion and c.state_file_bytes for c in island.status().citizens)"
 COMMAND = (
@@ -104,10 +104,6 @@ def test_it_is_refused_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) ->
         new.ask("check_albums(island)")
         until(lambda: new.ask(HAS_STATE_FILES))
         assert_replicas_agree(new)
-        # An old program asks for a backup in a way that only old citizens serve.
-        too_late = tmp_path / "too late"
-        assert_refused(old, f"{ATTACH}.backup({str(too_late)!r})", "install a newer package")
-        assert not too_late.exists()
         new.ask("str(island.shutdown())")
 
         new.ask(f"str(island := paxos_ray.restore('shop', {backup!r}, hold=True))")
@@ -116,8 +112,6 @@ def test_it_is_refused_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) ->
         new.ask("check_albums(island)")
 
 
-# The new coordinator cannot read the answer of the old deputy, and stops informing it.
-@pytest.mark.may_log("a background task failed: ValueError: too many values to unpack")
 def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> None:
     """This release was installed by mistake, and then a citizen and the coordinator die."""
     packages = Packages(tmp_path, TOO_OLD)
@@ -157,7 +151,7 @@ def test_a_renewal_that_has_replaced_only_the_citizens_is_completed(tmp_path: Pa
         until(lambda: has_deputy(old))
         citizens = old.ask(CITIZENS)
 
-        packages.install_beside(NEWEST)
+        packages.install_beside(BRIDGE)
         old.ask(f"island.ask('renew', float('inf'), {tuple(citizens)})")
         until(lambda: not set(old.ask(CITIZENS)) & set(citizens))
         assert release_of(old, "coordinator") == TOO_OLD

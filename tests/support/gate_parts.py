@@ -49,6 +49,7 @@ PARTS = {
         "released/test_durable_upgrade.py",
         "released/test_mixed.py",
         "released/test_orders.py",
+        "released/test_pipelines.py::test_runs_go_on_through_a_live_upgrade[oldest]",
         "released/test_programs.py",
         "released/test_upgrade.py",
         "released/test_window.py",

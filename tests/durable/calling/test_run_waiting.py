@@ -21,7 +21,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     topic,
 )
-from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.wire.errors import TimedOut
 from tests.durable.calling.copies import private_copy
 
@@ -123,15 +123,13 @@ def test_only_the_small_result_of_this_very_run_saves_a_read(island):
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("level", "key"), [(-1, RUN_ENDED), (0, RUN_RESULT), (1, RUN_RESULT)])
-def test_waits_share_a_watch_of_the_events_that_the_island_has(island, level, key):
+def test_waits_share_a_watch(island):
     async def main():
-        island.client.level = Feature.FEWER_READS + level
         waits = [await island.wait_for_end() for _ in range(2)]
         island.answers["run"] = [record(FAILED)]
         await island.publish(TOPIC)
         assert [each.result().state for each in waits] == [FAILED] * 2
-        assert island.watches == [{key}]
+        assert island.watches == [{RUN_RESULT}]
         assert island.asked[-1] == ("run", "sa", "run", True)
 
     asyncio.run(main())
@@ -180,12 +178,10 @@ def test_a_watch_stays_for_the_next_wait_and_ends_without_one(island, monkeypatc
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("level", "reports"), [(-1, 0), (0, 2), (1, 2)])
-def test_the_store_learns_of_each_error_that_a_step_takes(island, level, reports):
-    island.client.level = Feature.DEPENDENT_RUNS + level
+def test_the_store_learns_of_each_error_that_a_step_takes(island):
     island.answers["run"] = [record(FAILED), record(FAILED, changed_ms=7_000, payload=b"error")]
     assert asyncio.run(run_waiting.reply_of(island.client, NAME, True, None)) == b"error"
-    assert island.asked.count(("take_error", "sa", "run", None)) == reports
+    assert island.asked.count(("take_error", "sa", "run", None)) == 2
 
 
 @pytest.mark.parametrize(("state", "is_for_step"), [(FAILED, False), (COMPLETED, True)])

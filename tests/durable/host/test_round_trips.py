@@ -30,14 +30,12 @@ def queries(monkeypatch):
     return found
 
 
-@pytest.mark.parametrize(("level", "reads"), [(LEVEL, 2), (LEVEL + 1, 3)])
-def test_an_actor_and_its_run_come_in_one_read(island, queries, monkeypatch, level, reads):
-    monkeypatch.setattr(Feature, "FEWER_READS", level)
+def test_an_actor_and_its_run_come_in_one_read(island, queries, monkeypatch):
     monkeypatch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
     run = island.actors("jobs", Job, hosts=1)["a"].job.start()
     until(lambda: run.status().state == "waiting")
     requests = [each for method, args, _ in queries if method == "fetch" for each in args[0]]
-    assert sum("sa" in each for each in requests) == reads
+    assert sum("sa" in each for each in requests) == 2
     run.signal("size", 1)
     assert run.result(SOON_S) == bytes(1)
 

@@ -80,7 +80,7 @@ def test_a_start_has_its_envelopes_in_the_released_order(level):
         ),
         (Store.commit_turns, ("host", []), {}, Feature.DURABLE_ACTORS),
         (Store.retry_run, RUN, {"keeps_version": True}, Feature.DEPENDENT_RUNS),
-        (Store.change_listed, (*RUN, (), "actors.delete_run", RUN), {}, Feature.RUN_SEARCH),
+        (Store.change_listed, (*RUN, (), "actors.delete_run", RUN), {}, Feature.DEPENDENT_RUNS),
     ],
 )
 def test_a_change_needs_only_the_level_of_its_oldest_form(method, arguments, fields, level):
