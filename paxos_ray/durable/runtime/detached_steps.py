@@ -147,7 +147,10 @@ class DetachedSteps:
         run = step.variables[current_context]
         runner: Runner = run._group  # noqa: SLF001 - that of the run's own version
         try:
-            call = runner.code.pack_value((step.call, step.target, options), is_result=False)
+            # The trial load must look up names in the run's version, which its context selects.
+            call = step.variables.copy().run(
+                runner.code.pack_value, (step.call, step.target, options), is_result=False
+            )
         except BaseException as error:  # noqa: BLE001 - pickling can raise anything
             raise InvalidArguments(
                 f"the step {attempt.method} is detached, but its function or its arguments cannot "
