@@ -325,13 +325,19 @@ class LeaderCalls:
         for call in self.open:
             for _, response in call.queries:
                 yield response
+        yield from self.unanswered_writes()
+        for queue in (self._short.waiting, self._long.waiting):
+            for _, response in tuple(queue):
+                yield response
+
+    def unanswered_writes(self) -> Iterator[Response[Any]]:
+        """The responses of the operations that are in progress or waiting to be sent."""
         if self.session is not None:
             for batch in self.session.unanswered:
                 if not batch.answered:
                     yield from batch.responses
-        for queue in (self.waiting, self._short.waiting, self._long.waiting):
-            for _, response in tuple(queue):
-                yield response
+        for _, response in tuple(self.waiting):
+            yield response
 
     def _queue_for(self, query: Operation) -> _QueryQueue:
         return self._long if may_be_long(query) else self._short

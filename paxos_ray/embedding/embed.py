@@ -13,11 +13,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from paxos_ray.citizen.citizen import Citizen
-from paxos_ray.client.live_iterator import seconds_of
+from paxos_ray.client.live_iterator import LONG_S, seconds_of
+from paxos_ray.client.steps import DefaultLimit
 from paxos_ray.core.position import Position
 from paxos_ray.embedding import folder, opening
 from paxos_ray.embedding.found_island import island_for_stored_code
+from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.embedding.island import EmbeddedIsland
+from paxos_ray.embedding.ownership import DefaultDeadline
 from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.slow_start import shown_if_slow
@@ -25,16 +28,19 @@ from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archive import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
-from paxos_ray.machines.values.checks import Duration, flag, milliseconds
+from paxos_ray.machines.values.checks import Duration, flag, milliseconds, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import source_of
 from paxos_ray.storage.paths import PathName, is_same
+from paxos_ray.system import raise_file_limit
 from paxos_ray.wire.errors import InvalidArgument, NameTaken, StorageError, TimersPending
 from paxos_ray.wire.settings import KEEP_S, SESSION_LEAST_MS, SESSION_MS, Limits, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 
 if TYPE_CHECKING:
     from paxos_ray.embedding.restoring import Restore
+
+_OWNER_TIMEOUT_S = DefaultLimit(5.0)
 
 _islands: dict[str, EmbeddedIsland] = {}
 _lock = threading.RLock()
@@ -55,7 +61,8 @@ def embed(
     at: datetime | Position | str | None = None,
     hold: bool | None = None,
     accept_loss: bool = False,
-    timeout_s: Duration = 5.0,
+    grace_s: Duration = 0.0,
+    timeout_s: Duration = _OWNER_TIMEOUT_S,
     progress: bool | None = None,
 ) -> Island:
     """Run the island `name` in this process, without a Ray cluster. It has one citizen, whose files
@@ -72,6 +79,9 @@ def embed(
     island onto Ray. Once it has other citizens there, `embed` refuses the folder. It cannot know
     whether a copy of the folder runs elsewhere.
 
+    Only one process, the worker, embeds an island and runs its code. Any other process on the
+    machine calls `paxos_ray.attach(name, storage=folder)` to become its client.
+
     - `storage`: a folder on a local disk. The island's files are in `<storage>/<name>`.
     - `limits`, `quota_bytes`, `session_ms`, `secret`, `storage_sync`, `archive`, `keep`: as for
       `launch`. Only the quota carries over to the next start, so pass the others each time.
@@ -82,8 +92,13 @@ def embed(
     - `hold`: whether the restored island runs no hosts, timers and messages until
       `Island.release`. By default it is held, since it would repeat the payments and mails of the
       original. A later start with False releases it, too.
-    - `timeout_s`: how long to wait for another process that has the island, in seconds. Reading the
-      files has no time limit.
+    - `grace_s`: how long a stop waits for running steps and methods, and for this program's pending
+      calls, in seconds. Meanwhile no new step starts unless that work waits for it, but clients can
+      still start runs and send signals. Ctrl-C ends the wait. Defaults to 0, which leaves running
+      work about a second. Interrupted steps run again on the next start.
+    - `timeout_s`: how long to wait for another process that owns the island, in seconds. By
+      default, waits 5 seconds, or, if that process is shutting down, 60 seconds plus its `grace_s`.
+      Reading the files has no timeout.
     - `progress`: whether to show progress on stderr if the start takes more than a second, by
       default if that is a terminal.
 
@@ -92,20 +107,23 @@ def embed(
     Raises `NameTaken` if this process has embedded the island with another folder or other options.
     Raises `StorageError` if another process or a Ray cluster has the island, if it may have other
     citizens, or if its files, the backup or the archive cannot be used; `NotAdmitted`,
-    `InvalidArgument`.
+    `InvalidArgument`, which includes a process that gevent has monkey-patched.
 
     Warns with `NotStored` if the island had an archive and now has none, or if a folder outside the
     temporary directory is in memory or in a container's own filesystem; with `SharedDisk` if it is
     on a file server; with `TimersPending` if `hold` is True, but the island was released; and with
     `ValuesMissing` as `restore` does."""
     name = check_name(name)
+    reject_gevent("embed")
     if (found := island_for_stored_code(name, secret)) is not None:
         return found
     if (directory := directory_of(storage, name, "storage")) is None:
         raise InvalidArgument("storage must be a folder: for tests, use paxos_ray.testing.island")
     credentials = credentials_of(name, secret)
     quota_bytes = check_quota_bytes(quota_bytes)
-    timeout_s = seconds_of(timeout_s)
+    grace_s = min(seconds("grace_s", grace_s), LONG_S)
+    is_default_timeout = timeout_s is _OWNER_TIMEOUT_S
+    timeout_s = float(_OWNER_TIMEOUT_S) if is_default_timeout else seconds_of(timeout_s)
     progress = None if progress is None else flag("progress", progress)
     settings = Settings(
         limits=Limits() if limits is None else limits,
@@ -124,11 +142,13 @@ def embed(
         restore = Restore(source_of(from_backup), moment, hold is not False, accept_loss, secret)
     with _lock:
         if (island := _still_running(name, timeout_s)) is not None:
-            _check_same_options(island._running.server.settings, settings)
+            _check_same_options(island._running, settings, grace_s)
             island._admit(secret)
         else:
             folder.warn_of_filesystem(directory, settings.storage_sync)
-            running = _start(settings, credentials, restore, Deadline(timeout_s), progress)
+            raise_file_limit()  # a thousand steps may each have a connection
+            deadline = DefaultDeadline(timeout_s) if is_default_timeout else Deadline(timeout_s)
+            running = _start(settings, credentials, restore, deadline, progress, grace_s)
             stop_with_program(running)
             island = _islands[name] = EmbeddedIsland(running, storage)
             embedded_islands[name] = island._admit
@@ -160,8 +180,9 @@ def _still_running(name: str, limit_s: float) -> EmbeddedIsland | None:
     return None
 
 
-def _check_same_options(running: Settings, wanted: Settings) -> None:
+def _check_same_options(island: RunningIsland, wanted: Settings, grace_s: float) -> None:
     """Raise `NameTaken` unless the running island is the one that a repeated call asks for."""
+    running = island.server.settings
     name, directory = running.island, str(running.storage)
     if not is_same(directory, str(wanted.storage)):
         raise NameTaken(
@@ -175,6 +196,7 @@ def _check_same_options(running: Settings, wanted: Settings) -> None:
         "storage_sync": running.storage_sync == wanted.storage_sync,
         "archive": is_same(*map(str, archives)) if all(archives) else not any(archives),
         "keep": running.keep_s == wanted.keep_s,
+        "grace_s": island.shutdown.grace_s == grace_s,
     }
     if changed := [option for option, equal in is_equal.items() if not equal]:
         raise NameTaken(
@@ -190,6 +212,7 @@ def _start(
     restore: Restore | None,
     deadline: Deadline,
     progress: bool | None,
+    grace_s: float,
 ) -> RunningIsland:
     """Start the island. If its folder is refused, no lock files are added to that."""
     directory = Path(str(settings.storage))
@@ -208,7 +231,7 @@ def _start(
                 raise
 
         try:
-            return RunningIsland(settings, credentials, deadline, start_citizen)
+            return RunningIsland(settings, credentials, deadline, start_citizen, grace_s)
         except StorageError:
             folder.delete_unused_owner_file(directory)
             raise

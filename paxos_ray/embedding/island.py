@@ -14,6 +14,7 @@ from typing_extensions import override
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.island_actors import HostIsland
+from paxos_ray.embedding.program import finish_running_work, is_interactive
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.local.server import outcome_of, settle
@@ -39,6 +40,7 @@ class EmbeddedIsland(Island):
         super().__init__(running.name, running.client)
         self._running = running
         self._storage = os.fsdecode(storage)
+        self._was_interrupted = False  # in `serve_forever`
 
     @override
     def __reduce__(self) -> tuple[Any, ...]:
@@ -108,9 +110,19 @@ class EmbeddedIsland(Island):
 
     @override
     def serve_forever(self) -> None:
-        self._running.hosts.start_all()
-        while (error := self._running.server.end(self.name)) is None:
-            time.sleep(_SERVE_POLL_INTERVAL_S)
+        if self._was_interrupted:
+            self._was_interrupted = False
+            self._running.resume()
+        try:
+            self._running.hosts.start_all()
+            while (error := self._running.server.end(self.name)) is None:
+                time.sleep(_SERVE_POLL_INTERVAL_S)
+        except (KeyboardInterrupt, SystemExit):
+            # Finish here, before the caller's `with` and `finally` blocks close what steps use.
+            if not is_interactive():
+                self._was_interrupted = True
+                finish_running_work()
+            raise
         if not isinstance(error, IslandShutDown):
             raise error
 
@@ -119,10 +131,22 @@ class EmbeddedIsland(Island):
         self, timeout_s: Duration = 30.0, *, archive: bool = True, progress: bool | None = None
     ) -> None:
         limit_s = seconds_of(timeout_s)
-        self._end_archive(flag("archive", archive), limit_s)
-        if embedded_islands.get(self.name) == self._admit:
-            del embedded_islands[self.name]
-        is_closed = self._running.stop(limit_s)
+        archive = flag("archive", archive)
+        refuse_nested_call(self.name)
+        state = self._running.shutdown.state
+        was_stopping = state.holds_failures
+        state.holds_failures = True
+        try:
+            self._end_archive(archive, limit_s)
+        except Exception:
+            if not was_stopping:
+                self._running.resume()
+            raise
+        try:
+            is_closed = self._running.stop(limit_s)
+        finally:  # not earlier, since steps may call `attach` in the grace period
+            if embedded_islands.get(self.name) == self._admit:
+                del embedded_islands[self.name]
         if active_api() is not None:
             from paxos_ray.durable.runtime.spans import flush_spans
 

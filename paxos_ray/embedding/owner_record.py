@@ -44,6 +44,8 @@ class Owner(NamedTuple):
     """Where it listens, on a system without abstract sockets."""
     sessions: tuple[Position, ...] = ()
     """The sessions of commands, which the next owner does not end."""
+    grace_s: float = 0.0
+    """Its grace period, which a program that waits for its shutdown adds to its own wait."""
 
     def __str__(self) -> str:
         if not self.pid:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import logging
 import os
 import threading
 import time
@@ -18,6 +19,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.embedding import owner_socket
@@ -31,6 +33,11 @@ from paxos_ray.storage.owner import LEAVING_TIMEOUT_S, OWNER
 from paxos_ray.system import lock_from
 from paxos_ray.wire.errors import StorageError
 
+log = logging.getLogger("paxos_ray")
+
+STOPPING_TIMEOUT_S = 60.0
+"""How long `embed` waits by default for an owner that is shutting down, plus its grace period."""
+
 _RETRY_DELAY_S = 0.02
 _ASK_INTERVAL_S = 0.25
 _ANSWER_TIMEOUT_S = 1.0
@@ -38,6 +45,10 @@ _ANSWER_TIMEOUT_S = 1.0
 
 class Busy(StorageError):
     """Another process has the directory, or a program is waiting for it."""
+
+
+class DefaultDeadline(Deadline):
+    """A deadline that the program did not choose. It is extended for an owner that is stopping."""
 
 
 class Ownership:
@@ -117,6 +128,8 @@ class Ownership:
         next_request = Deadline(0.0)
         leaving_pid = None
         claim = None
+        may_extend = isinstance(deadline, DefaultDeadline)
+        extension = Deadline(0.0)
         try:
             while True:
                 claim = _renew_claim(self.directory, claim)
@@ -129,7 +142,12 @@ class Ownership:
                     if _makes_way(address):
                         leaving_pid = owner.pid
                     next_request = Deadline(_ASK_INTERVAL_S)
-                if deadline.expired and (owner.pid != leaving_pid or patience.expired):
+                if may_extend and _is_stopping(owner):
+                    may_extend = False
+                    extension = Deadline(STOPPING_TIMEOUT_S + owner.grace_s)
+                    log.info("waiting for %s to shut down and release %s", owner, self.directory)
+                has_timed_out = deadline.expired and (extension.expired or not owner.is_ending)
+                if has_timed_out and (owner.pid != leaving_pid or patience.expired):
                     raise _in_use(self.directory, owner)
                 time.sleep(_RETRY_DELAY_S)
         finally:
@@ -222,22 +240,34 @@ def _makes_way(address: owner_socket.Address | None) -> bool:
     return False
 
 
+def _is_stopping(owner: Owner) -> bool:
+    """An owner that is not listening yet still shows its predecessor's `is_ending`."""
+    return owner.is_ending and bool(owner.token) and not owner.is_visitor
+
+
+def attach_call(directory: Path) -> str:
+    """The call that makes a process a client of the island in `directory`, for error messages."""
+    return f"paxos_ray.attach({unquote(directory.name)!r}, storage={str(directory.parent)!r})"
+
+
 def _in_use(directory: Path, owner: Owner) -> StorageError:
     if owner.is_visitor:
         return StorageError(
             directory, f"the command in {owner} has opened this island, and does not leave: end it"
         )
-    advice = "End it, or use another folder"
-    if imports_main_again():
+    advice = "To replace that worker, stop it first"
+    if _is_stopping(owner):
+        advice = "That worker is still shutting down. To wait longer, pass a larger timeout_s"
+    elif imports_main_again():
         advice = (
-            "This process is a worker of multiprocessing, which imports the script again: call "
-            'embed under `if __name__ == "__main__":`, and use the island only in that process'
+            "This process is a child of multiprocessing, which imports the script again: call "
+            'embed under `if __name__ == "__main__":`'
         )
     return StorageError(
         directory,
-        f"{owner} has embedded this island, and only one process can. {advice}. A server must run "
-        "with one worker. For several processes, replace embed by launch, which runs the island "
-        "on Ray",
+        f"{owner} has embedded this island, and only one process can. Call embed in one worker "
+        "process. In all others, such as web workers, shells and scripts, call "
+        f"{attach_call(directory)}. {advice}",
     )
 
 

@@ -13,14 +13,16 @@ from pathlib import Path
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.runtime.program_stop import program_stops
 from paxos_ray.embedding import signals
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.command_server import CommandServer
 from paxos_ray.embedding.hosts import EmbeddedHosts
 from paxos_ray.embedding.opening import start_citizen
-from paxos_ray.embedding.ownership import Ownership
+from paxos_ray.embedding.ownership import Ownership, attach_call
 from paxos_ray.embedding.ray_use import LinkWithRay
 from paxos_ray.embedding.server import EmbeddedServer
+from paxos_ray.embedding.shutdown import Shutdown
 from paxos_ray.embedding.succession import end_owner, joined_hosts, raise_level
 from paxos_ray.local.agent_overrides import OverrideWarning
 from paxos_ray.machines import LEVEL
@@ -33,7 +35,7 @@ from paxos_ray.wire.signing import Credentials
 
 WRITES_TIMEOUT_S = 0.5
 STEPS_TIMEOUT_S = 1.0
-"""Until when a stop waits for the program's unanswered calls, and for running turns and steps."""
+"""How long a stop waits, after any grace period, for pending calls and for running work."""
 
 _POLL_INTERVAL_S = 0.004
 _LOOP_TIMEOUT_S = 0.2
@@ -52,6 +54,7 @@ class RunningIsland:
         credentials: Credentials,
         deadline: Deadline,
         start_citizen: Callable[..., Citizen] = start_citizen,
+        grace_s: float = 0.0,
     ) -> None:
         assert settings.storage is not None
         self.name = settings.island
@@ -73,6 +76,10 @@ class RunningIsland:
             self._take_over()
             self.hosts = EmbeddedHosts(self.server, self.new_client)
             self.client = self.new_client()
+            self.shutdown = Shutdown(self.client, grace_s)
+            self.ownership.note(grace_s=float(grace_s))
+            program_stops[self.hosts] = self.shutdown.state
+            self.server.lifetime.callback(program_stops.pop, self.hosts, None)
             self.client.on_send = OverrideWarning(self.name)
             self.server.reporter.begin(self.hosts, self.ownership.predecessor.is_ending)
             self.has_started = True
@@ -117,6 +124,12 @@ class RunningIsland:
         if self._has_taken_over:
             self.ownership.note(is_ending=is_ending)
 
+    def resume(self) -> None:
+        """Return to normal operation after a stop that did not happen."""
+        if self.server.running and not self.shutdown.is_active:
+            self.shutdown.resume()
+            self.note_ending(False)
+
     def freeze(self, limit_s: float) -> None:
         """Precedes `stop` at the end of the program. The steps that do not finish are then not
         cancelled: they learn as little of the end as of a kill."""
@@ -128,9 +141,21 @@ class RunningIsland:
             client.freeze()
 
     def stop(self, limit_s: float) -> bool:
-        """Stop in good order, within this time. Open runs go on at the next start. Returns whether
-        the files are closed by then."""
+        """Wait for the grace period, close within `limit_s` seconds, and flush the failure log.
+        Open runs resume on the next start. Returns whether the files were closed in time."""
         refuse_nested_call(self.name)
+        was_running = self.error is None
+        try:
+            if was_running and self.server.running:
+                self.note_ending()
+                self.shutdown.await_grace()
+        finally:  # Ctrl-C ends only the grace period
+            is_closed = self._close(limit_s)
+            if was_running:
+                self.shutdown.flush_failure_log()
+        return is_closed
+
+    def _close(self, limit_s: float) -> bool:
         deadline = Deadline(limit_s)
         if next(self._stops) == 0 and self.error is None:
             try:
@@ -151,9 +176,10 @@ class RunningIsland:
     def orphan(self) -> None:
         """In a forked child: leave the directory to the parent, and let all calls fail."""
         error = self._closed_by = ProcessForked(
-            f"this process was forked from one that has embedded the island {self.name!r}, and "
-            "only that one can use it. Call embed after the fork, and in one process: run gunicorn "
-            "with one worker and without --preload. For several processes, launch the island on Ray"
+            f"this process was forked from the one that embeds island {self.name!r}, so it cannot "
+            "use the handles that it inherited. Call embed in one worker process only. In all "
+            "others, including forked ones such as gunicorn's workers, call "
+            f"{attach_call(self.ownership.directory)}"
         )
         self.ownership.release()
         self.thread.orphan(error)
@@ -183,15 +209,20 @@ class RunningIsland:
         begin nothing new, and commit the turns and steps that end in time."""
         if self.error is not None or not self.server.running:
             return
+        self.shutdown.state.is_certain = self.shutdown.state.holds_failures = True
         writes = Deadline(min(limit_s / 4, WRITES_TIMEOUT_S))
         steps = Deadline(min(limit_s / 2, STEPS_TIMEOUT_S))
         while self.client.writing and not (writes.expired or self.thread.is_disk_full):
             time.sleep(_POLL_INTERVAL_S)
         self.server.running = False
+        self._hand_over(steps)
+        self.shutdown.log_unfinished()
+
+    def _hand_over(self, deadline: Deadline) -> None:
         asked: set[str] = set()
-        while not (steps.expired or self.thread.is_disk_full):
+        while not (deadline.expired or self.thread.is_disk_full):
             try:
-                hosts = self.thread.inspect(joined_hosts).result(steps.left_s())
+                hosts = self.thread.inspect(joined_hosts).result(deadline.left_s())
             except (TimeoutError, PaxosError):
                 return
             owners = {host.id for host in hosts if host.slots}

@@ -11,6 +11,7 @@ import threading
 import pytest
 
 import paxos_ray
+from paxos_ray.embedding.signals import _get_handler as native_getsignal
 from paxos_ray.machines.classes.checkpoints import Checkpoints
 from tests.embedding.owners import Programs
 from tests.support.soon import SOON_S, until
@@ -95,13 +96,18 @@ def programs(tmp_path):
         ("reraise", signal.SIGTERM, -signal.SIGTERM),
     ],
 )
-def test_a_program_ends_silently_while_all_its_work_hangs(programs, embed, how, number, code):
+def test_a_program_ends_with_one_warning_while_all_its_work_hangs(
+    programs, embed, how, number, code
+):
     programs.write("app.py", BUSY)
     program = programs.start("app.py", how)
     if number is not None:
         programs.await_note("ready")
         program.send_signal(number)
-    assert (program.wait(SOON_S), programs.output) == (code, "")
+    assert program.wait(SOON_S) == code
+    (warning,) = programs.output.splitlines()
+    assert "interrupted 3 steps" in warning
+    assert "message work['a'].turn" in warning
     assert programs.notes[4:] == ["ready" if number else "counted"]
     island = embed()
     assert island._running.ownership.predecessor.is_ending
@@ -152,7 +158,7 @@ FINISHING = """
 def test_the_end_of_a_program_records_the_results_of_steps_but_not_their_failures(programs):
     programs.write("app.py", FINISHING)
     for which in ("first", "second"):
-        assert (programs.start("app.py", which).wait(SOON_S), programs.output) == (0, "")
+        assert programs.start("app.py", which).wait(SOON_S) == 0
     assert programs.notes[2:] == ["detached", "[0, None]"]
 
 
@@ -161,8 +167,10 @@ def test_the_handlers_of_signals_are_put_back(embed):
     try:
         island = embed()
         assert signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
-        assert signal.getsignal(signal.SIGTERM) is not before[1]
+        assert signal.getsignal(signal.SIGTERM) is before[1]
+        assert native_getsignal(signal.SIGTERM) != before[1]
         island.shutdown()
+        assert native_getsignal is sys.modules["_signal"].getsignal
         assert signal.getsignal(signal.SIGTERM) is before[1]
     finally:
         signal.signal(signal.SIGHUP, before[0])

@@ -150,10 +150,10 @@ CRASHER = """
     from paxos_ray import step
     from paxos_ray.durable.runtime import attempt_watch
     from paxos_ray.durable.workflows import steps
-    from paxos_ray.embedding import program
+    from paxos_ray.durable.runtime import program_stop
 
     attempt_watch.MAX_LOST_PROCESSES = steps.MAX_LOSSES = 1
-    program.SIGNAL_GRACE_S = 0
+    program_stop.HOLD_S = 0
 
     def crash():
         os._exit(7)

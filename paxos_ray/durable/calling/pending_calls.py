@@ -99,6 +99,11 @@ class PendingCalls:
         self._next_pass_at = 0.0
 
     @property
+    def caller_id(self) -> str | None:
+        """The id by which hosts know this caller, once it is registered."""
+        return self._calls.caller
+
+    @property
     def busy(self) -> bool:
         """Whether anything is unanswered."""
         return bool(self._open_calls or self._open_messages)

@@ -73,10 +73,16 @@ class StepQueue:
         self.stopped = StoppedAttempts(note, interrupt, self.add, advance, warn)
         self.now = 0.0
         self.is_island_full = False
+        self.is_draining = False
+        """Whether an embedded island is in its grace period, in which only awaited work starts."""
+        self.defers_timeouts = False
+        """Whether its program is stopping, which may be why steps and messages hang."""
+        self.finished_in_drain: dict[Actor, int] = {}
+        """Actors with results to commit before the stop, each with its batch number once known."""
         self.running: dict[Attempt, None] = {}
         self.postponed: list[Attempt] = []
         """The attempts that may not begin now: their slot or run is moving, or the island is
-        full."""
+        full or draining."""
         self.abandoned: set[Attempt] = set()
         """The attempts that were stopped, and still have a thread."""
         self.collecting: dict[Actor, None] = {}
@@ -172,12 +178,20 @@ class StepQueue:
         if entry.kind not in PROGRESS:
             if attempt.refusal is None:  # else it has not run, so it has no late outcome
                 run.unrecorded[attempt] = entry
+                if self.is_draining:
+                    self.finished_in_drain[attempt.actor] = 0
             self._remove(attempt)
         if can_wait and len(run.attempts) >= MANY_STEPS and not run.has_begun_steps:
             self.collecting[attempt.actor] = None
         else:
             self.collecting.pop(attempt.actor, None)
             self._advance(attempt.actor)
+
+    def suspend(self, attempt: Attempt) -> None:
+        """Free the permit and cancel the timeouts of an attempt whose failure is reported later."""
+        self._limited.pop(attempt, None)
+        if attempt.permit:
+            self._permits.give_back(attempt)
 
     def pass_on_results(self) -> None:
         """Advance the actors that are `collecting`."""
@@ -262,7 +276,7 @@ class StepQueue:
     def tick(self, now: float) -> None:
         """End the attempts whose time is up, and release those that need not wait any more."""
         self.now = now
-        for attempt in list(self._limited):
+        for attempt in () if self.defers_timeouts else list(self._limited):
             if self.is_island_full:  # it may be silent because it waits for room
                 attempt.last_progress = now
             if attempt in self._limited and (limit := _exceeded_limit(attempt, now)):
@@ -339,6 +353,8 @@ class StepQueue:
         """A leaving slot begins a step only if the turns or steps that it waits for may need it."""
         actor: Actor = attempt.actor
         if self.is_island_full or (actor.run is not None and actor.run.moves):
+            return True
+        if self.is_draining and not actor.depth:
             return True
         handover = self._handovers.get(actor.slot)
         if handover is None:

@@ -71,6 +71,8 @@ class Outcome(NamedTuple):
     - `run`: what the turn does to a run, even if it has an error.
     - `cause`: the exception behind the error, if no caller gets it. The host logs it.
     - `copy`: the result of a turn of the kind `COPY`.
+    - `is_held`: the failure of this message is not recorded. The message stays first in line until
+      `Turns.resume_messages`.
     """
 
     reply: bytes
@@ -85,6 +87,7 @@ class Outcome(NamedTuple):
     run: RunUpdate | None = None
     cause: Cause | None = None
     copy: RunCopy | None = None
+    is_held: bool = False
 
 
 class RunCopy(NamedTuple):

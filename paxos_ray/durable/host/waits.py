@@ -21,7 +21,7 @@ and meanwhile begins neither a turn nor an activation, and stays in memory.
   it, or by its cancellation.
 - `GrowingRuns.postponed`: its run waits for room on the island. Ended by `GrowingRuns.tick`.
 - `Actor.paused`: a message has failed. Later messages wait behind it, while calls go on. Ended by
-  the timer `RESUME`, or when the message is dropped.
+  the timer `RESUME`, by `Turns.resume_messages` for a held failure, or when the message is dropped.
 - `Placeholders.waiting`: the calls that precede its next message have not arrived. Ended by their
   arrival, or after the end of their caller's session, when the kept calls have taken their place.
 - `Slot.draining`, `Handover.waiting`: its slot is assigned to another host, and begins no turn, or

@@ -33,13 +33,21 @@ from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_
 from paxos_ray.durable.runtime.loaded_run import check_guard
 from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.process_waits import report_waits
+from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop, stop_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.spans import flush_spans
 from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, StepJob
 from paxos_ray.durable.runtime.step_runner import StepRunner
 from paxos_ray.durable.source.loading import ImportFailed, install
 from paxos_ray.durable.workflows.execution import Misfit
-from paxos_ray.durable.workflows.journal import FAILED_ATTEMPT, PROGRESS, STARTED, Entry, name_in
+from paxos_ray.durable.workflows.journal import (
+    ERROR,
+    FAILED_ATTEMPT,
+    PROGRESS,
+    STARTED,
+    Entry,
+    name_in,
+)
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt, Step, StepOptions, Target, error_entry
 from paxos_ray.machines.actors.schema.step_rows import AttemptView, Callee
@@ -199,6 +207,10 @@ class AttemptProcess:
         is_outcome = entry.kind not in (*PROGRESS, STARTED)
         if is_outcome:  # a host that sees it kills the process
             flush_spans()
+        if entry.kind in (ERROR, FAILED_ATTEMPT) and (stop := stop_of(self._client)):
+            holding = self._hold_failure(stop, entry)
+            self._loop.call_soon_threadsafe(spawn, holding, context=Context())
+            return
         self._reports.entries.append(entry)
         self._loop.call_soon_threadsafe(self._has_news.set)
 
@@ -209,6 +221,24 @@ class AttemptProcess:
             self._loop.call_soon_threadsafe(self._has_news.set)
 
     # -- in the client's event loop -------------------------------------------------------------
+
+    async def _hold_failure(self, stop: ProgramStop[Any], entry: Entry) -> None:
+        """Report a failure on an embedded island, but not while its program is stopping."""
+        from paxos_ray.durable.runtime.stop_guard import describe
+
+        def must_hold() -> bool:
+            return stop.holds_failures and not (self._attempt.is_over or self._client.closed)
+
+        if entry.kind == ERROR and not must_hold():
+            await asyncio.sleep(NOTICE_DELAY_S)
+        if must_hold():
+            stop.log_held(describe(self._job.group, self._attempt), entry.error)
+            stop.held_detached.add(self._job.name)
+            while must_hold():  # noqa: ASYNC110 - a signal handler sets the flag
+                await asyncio.sleep(self._poll_s)
+            stop.held_detached.discard(self._job.name)
+        self._reports.entries.append(entry)
+        self._has_news.set()
 
     async def _send_reports(self) -> None:
         """Report and ask for news until the process must end, and then end it."""

@@ -20,6 +20,7 @@ from paxos_ray.durable.runtime.log_records import attributes_for
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.pickling.http_credentials import Redactor
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
+from paxos_ray.retry import Deadline
 
 log = logging.getLogger("paxos_ray.failures")
 
@@ -59,6 +60,20 @@ class FailureLog:
                 with suppress(RuntimeError):  # the system has no more threads now
                     thread.start()
                     self._thread = thread
+
+    def flush(self, deadline: Deadline) -> int:
+        """Wait until all failures are logged, or until the deadline. Returns how many are left."""
+        thread = self._thread
+        if thread is None:  # Python 3.12 starts no thread while it exits
+            while self._waiting and not deadline.expired:
+                with suppress(Exception):
+                    with self._lock:
+                        failure = self._waiting.popleft()
+                    Context().run(self._log, failure)
+        elif thread is not threading.current_thread():
+            thread.join(deadline.left_s())
+        in_progress = 0 if self._thread is None else 1
+        return len(self._waiting) + self._left_out + in_progress
 
     def _work(self) -> None:
         while True:

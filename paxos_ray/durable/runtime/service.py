@@ -40,11 +40,13 @@ from paxos_ray.durable.runtime.log_records import add_attributes
 from paxos_ray.durable.runtime.monitor import activity_of
 from paxos_ray.durable.runtime.own_limits import OwnLimits
 from paxos_ray.durable.runtime.process_waits import note_waits, refresh, targets_of
+from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.runtime.run_traces import trace_end
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_changes import WatchedActivations
 from paxos_ray.durable.runtime.step_processes import StepProcesses
 from paxos_ray.durable.runtime.step_runner import StepRunner
+from paxos_ray.durable.runtime.stop_guard import StopGuard
 from paxos_ray.durable.runtime.workers import Lane, Workers
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.processes import Process
@@ -125,7 +127,10 @@ class HostService:
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
         port = ClientPort(client, self._wake.from_loop, self._lock)
+        self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
+        stop = stop_of(client)
+        self._guard = None if stop is None else StopGuard(stop, name, self.host, self._lock)
         self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
         self._activations.needs_import = self._earlier.needs_import
         turns = self.host.turns
@@ -144,12 +149,18 @@ class HostService:
         self._activations.host = process.pack()
         tasks = []
         hints = Hints(self._client, self.awaited_actors, self._runner.warn)
+        guard = self._guard
+        if guard is not None:
+            guard.stop.guards.add(guard)
+            guard.stop.failure_logs.add(self.failure_log)
         try:
             self._has_joined = await ask_island(self._client, join)
             tasks.append(spawn(self._follow_events()))
             tasks.append(spawn(self._import_waits.resume_runs()))
             tasks.append(spawn(self._own_limits.watch()))
             while self._has_joined and self.host.ended is None and not self._client.closed:
+                if guard is not None:
+                    guard.tick()
                 with self._lock:
                     self.host.turns.scheduler.note_blocked(self._is_blocked)
                     self.host.tick(time.monotonic())
@@ -168,6 +179,8 @@ class HostService:
                     await asyncio.sleep(TICK_S)
         finally:
             self._has_joined = False
+            if guard is not None:
+                guard.stop.guards.discard(guard)
             hints.close()
             for task in filter(None, (*tasks, self._admitting)):
                 task.cancel()
@@ -180,8 +193,9 @@ class HostService:
             self._earlier.close()
 
     def stop(self) -> None:
-        """Hand over all slots: the island is about to stop. A step that fails from now on may have
-        done so because its program ends, so that is not recorded, and it runs again."""
+        """Hand over all slots, because the embedded island is about to stop."""
+        if self._guard is not None:
+            self._guard.note_handover()
         with self._lock:
             self.host.is_stopping = True
             self.host.refresh()
@@ -234,6 +248,9 @@ class HostService:
         with self._lock:
             urgent = list(self.host.awaited.urgent())
         depths: dict[ActorName, int] = {}
+        if self._guard is not None and self._guard.stop.is_draining:
+            urgent += [(turn, 0) for turn in self._guard.awaited_turns()]
+            depths = dict.fromkeys(self._guard.awaited_by_steps(), 1)
         for work, depth in urgent:
             context = self._runner.running.get(work) if isinstance(work, Turn) else work.context
             if context is not None:
@@ -293,7 +310,7 @@ class HostService:
             report_overtaken=self._runner.report_overtaken,
             next_time=self._runner.next_time,
             report_end=self._trace_end,
-            report_failure=FailureLog(self._name).add,
+            report_failure=self.failure_log.add,
             now_ms=self._runner.now_ms,
         )
 
@@ -305,6 +322,9 @@ class HostService:
             self._loop.call_soon_threadsafe(spawn, tracing, context=Context())
 
     def _run_turn(self, turn: Turn) -> Outcome:
+        guard = self._guard
+        if guard is not None and turn in guard.released:
+            return guard.hold_turn(turn, guard.released.pop(turn))
         turn.timed_from = time.monotonic()  # the other turns of its batch do not count
         turn_imports.failure = ""
         turn_imports.untimed = partial(untimed, turn)
@@ -314,6 +334,8 @@ class HostService:
         del turn_imports.untimed
         if turn_imports.failure:
             return self._import_waits.put_off(turn, outcome, turn_imports.failure)
+        if guard is not None and outcome.error is not None:
+            return guard.hold_turn(turn, outcome)
         return outcome
 
     def _run_step(self, attempt: Attempt) -> Entry | None:
@@ -321,7 +343,10 @@ class HostService:
             self._detached.follow(attempt)
             return None
         entry = self._steps.run(attempt)
-        return None if self.host.is_stopping and entry and entry.kind in _FAILURES else entry
+        if self._guard is not None and entry is not None and entry.kind in _FAILURES:
+            is_held = self._guard.hold_step(attempt, entry)
+            return None if is_held else entry
+        return entry
 
     def _add(self, attempt: Attempt) -> None:
         with self._lock:
@@ -354,8 +379,10 @@ class HostService:
         raise TurnCancelled(f"{turn.method} has ended or was cancelled, and cannot read items")
 
     def _report(self, attempt: Attempt, entry: Entry) -> None:
-        if self.host.is_stopping and entry.kind in _FAILURES:
-            return
+        if self._guard is not None and entry.kind in _FAILURES and not entry.is_lost:
+            is_held = self._guard.hold_step(attempt, entry)
+            if is_held:
+                return
         steps = self.host.turns.runs.steps
         with self._lock:
             steps.report(attempt, entry)

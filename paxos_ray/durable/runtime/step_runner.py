@@ -35,7 +35,6 @@ from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.client.waiting_writes import CHECK_INTERVAL_S
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import import_guard
-from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.runtime.django_connections import (
@@ -44,6 +43,7 @@ from paxos_ray.durable.runtime.django_connections import (
 )
 from paxos_ray.durable.runtime.hooks import call_within
 from paxos_ray.durable.runtime.kept_grants import warn_of_kept_grants
+from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_loop import Awaiting, current_awaiting
 from paxos_ray.durable.runtime.step_outcomes import StepOutcomes
@@ -280,11 +280,12 @@ class StepRunner:
     def _may_end_program(self, error: BaseException) -> bool:
         """Whether the signal that has killed a step's subprocess may also be ending the program
         that embeds the island. A terminal and systemd signal all its processes at once. The step is
-        not to blame then, so its failure is delayed until the host is stopping, and ignores it."""
+        not to blame then, so its failure waits for the program to notice its own signal."""
         causes = error, error.__cause__, error.__context__
         codes = (each.returncode for each in causes if isinstance(each, CalledProcessError))
         is_signalled = any(code in _SIGNAL_CODES for code in codes)
-        return is_signalled and isinstance(self._client.link.hosts, ProgramHosts)
+        stop = stop_of(self._client) if is_signalled else None
+        return stop is not None and not stop.holds_failures
 
     def _finish(self, attempt: Attempt, entry: Entry) -> Entry:
         """Forget what handles have noted for an attempt, and return its outcome. An entry usually

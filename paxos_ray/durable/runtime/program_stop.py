@@ -1,0 +1,81 @@
+"""Tells the hosts and detached steps of an embedded island that their program is stopping.
+
+A program that stops takes apart what its steps use: thread pools, HTTP clients, subprocesses.
+Recording the resulting errors would send runs down their error branches, which a `kill -9` never
+does. So these failures are *held*: logged and kept in memory. They are lost with the process, and
+the work runs again on the next start. If the program survives, they are recorded after all.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from weakref import WeakSet
+
+from paxos_ray.machines.values.reprs import escaped_lines
+
+if TYPE_CHECKING:
+    from paxos_ray.client.client import Client
+    from paxos_ray.durable.runtime.failure_log import FailureLog
+    from paxos_ray.machines.actors.schema.step_rows import AttemptName
+
+Guard = TypeVar("Guard")  # `StopGuard`, whose module imports this one
+
+log = logging.getLogger("paxos_ray")
+
+HOLD_S: Final = 60.0
+"""A program that is still running this long after the last sign of a stop has survived it."""
+
+NOTICE_DELAY_S: Final = 0.1
+"""How long an error waits for a sign of a stop. A signal can kill a subprocess before
+the main thread runs its handler, and a script closes its clients just before it exits."""
+
+_MAX_TRACEBACKS: Final = 10  # per stop; further failures are logged with their last line
+
+
+class ProgramStop(Generic[Guard]):
+    """The shutdown state of one embedded island. Signal handlers set its flags, so it has no lock.
+
+    `is_own_caller` takes a group and a caller id, and says whether the caller is this program."""
+
+    def __init__(self, is_own_caller: Callable[[str, str], bool]) -> None:
+        self.is_own_caller = is_own_caller
+        self.holds_failures = False
+        self.is_draining = False
+        """Whether new steps and messages start only if running work waits for them."""
+        self.is_certain = False
+        """Whether the island is closing, so that it cannot resume."""
+        self.guards: set[Guard] = set()
+        """One for each running host. Use them only in the clients' event loop."""
+        self.failure_logs: WeakSet[FailureLog] = WeakSet()
+        self.held_detached: set[AttemptName] = set()
+        self._logged = 0
+
+    def resume(self) -> None:
+        """Let the hosts record the held failures and start new work again."""
+        self.is_draining = False
+        self.holds_failures = self.is_certain
+        self._logged = 0
+
+    def log_held(self, work: str, error: str) -> None:
+        """Log the held failure of the step, message or call that `work` describes."""
+        self._logged += 1
+        if self._logged > _MAX_TRACEBACKS:
+            error = error.strip().rpartition("\n")[2]
+        log.warning(
+            "%s failed while the program is stopping, so it will run again on the next start. If "
+            "the program keeps running instead, the failure is recorded within %g s: %s",
+            work,
+            HOLD_S,
+            escaped_lines(error),
+        )
+
+
+program_stops: dict[object, ProgramStop[Any]] = {}
+"""The state of each embedded island in this process, by its `Hosts`."""
+
+
+def stop_of(client: Client) -> ProgramStop[Any] | None:
+    """The shutdown state of the client's island, or None if that island is not embedded."""
+    return program_stops.get(client.link.hosts) if program_stops else None

@@ -1,0 +1,254 @@
+"""A host's part in stopping an embedded island: it holds failures and drains running work.
+
+`program_stop` explains why failures are held. A held step still counts as running. A held message
+pauses its actor's later messages, as any failed message does, while calls continue. A held call
+keeps its actor busy, because later calls must not overtake it.
+
+While the host drains, it keeps its slots and serves calls, signals and activations. It postpones
+only steps and messages. The hints of `host.awaited` exempt the ones that running work waits for.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import Any, Final
+
+from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.host.turn_kinds import TurnKind
+from paxos_ray.durable.host.turn_results import Outcome
+from paxos_ray.durable.runtime.attempt_watch import name_of
+from paxos_ray.durable.runtime.process_waits import targets_of
+from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop
+from paxos_ray.durable.workflows.journal import ERROR, Entry
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.retry import Deadline
+
+CALL_HOLD_S: Final = 5.0
+"""How long a failed call is held while the program may still survive, since its client waits."""
+
+_BLOCKING_TURN_S: Final = 0.005
+"""A method that fails faster did not wait for a subprocess or a server. It skips `NOTICE_DELAY_S`,
+which would slow down its actor."""
+
+_POLL_INTERVAL_S: Final = 0.02
+_MESSAGES: Final = TurnKind.MESSAGE, TurnKind.START_BY_MESSAGE
+
+
+@dataclass(slots=True)
+class _HeldStep:
+    entry: Entry
+    notice_delay: Deadline
+    is_logged: bool = False
+
+
+def describe(group: str, work: Attempt | Turn) -> str:
+    """Name a step, message or call for the log."""
+    actor = f"{group}[{decode_key(work.actor.key)!r}]"
+    if isinstance(work, Attempt):
+        return f"step {work.method} in run {work.run_id!r} of {actor}"
+    return f"{'call' if work.is_call else 'message'} {actor}.{work.method}"
+
+
+class StopGuard:
+    """Applies `stop` to a `host` of this `group`. Its methods take the host's `lock` themselves."""
+
+    def __init__(
+        self,
+        stop: ProgramStop[StopGuard],
+        group: str,
+        host: Host,
+        lock: AbstractContextManager[Any],
+    ) -> None:
+        self.stop = stop
+        self.released: dict[Turn, Outcome] = {}
+        """Messages whose next turn returns their held outcome instead of calling the method."""
+        self._group = group
+        self._host = host
+        self._lock = lock
+        self._turns = host.turns
+        self._steps = host.turns.runs.steps
+        self._held_steps: dict[Attempt, _HeldStep] = {}
+        self._held_messages: dict[Turn, Outcome] = {}
+        self._held_calls: set[Turn] = set()
+        self._turns_at_drain: set[Turn] = set()
+        self._at_handover: list[Attempt | Turn] = []
+
+    # -- failures, in any thread ----------------------------------------------------------------
+
+    def hold_step(self, attempt: Attempt, entry: Entry) -> bool:
+        """Take a step's failure. Returns False if the caller must report it immediately."""
+        ran_here = not (attempt.is_detached or attempt.step.target.is_repeatable)
+        needs_delay = entry.kind == ERROR and ran_here
+        is_stopping = self.stop.holds_failures
+        if attempt.is_over or not (is_stopping or needs_delay):
+            return False
+        if is_stopping:
+            self.stop.log_held(describe(self._group, attempt), entry.error)
+        with self._lock:
+            self._steps.suspend(attempt)
+            self._held_steps[attempt] = _HeldStep(entry, Deadline(NOTICE_DELAY_S), is_stopping)
+        return True
+
+    def hold_turn(self, turn: Turn, outcome: Outcome) -> Outcome:
+        """Take a turn's failure, in that turn's thread. Returns the outcome for the host."""
+        is_message = turn.kind in _MESSAGES
+        if not (is_message or (turn.is_call and not self._is_own_call(turn))):
+            return outcome
+        if not self.stop.holds_failures and time.monotonic() - turn.began >= _BLOCKING_TURN_S:
+            time.sleep(NOTICE_DELAY_S)
+        if not self.stop.holds_failures or turn.is_cancelled:
+            return outcome
+        if self in self.stop.guards:
+            self.stop.log_held(describe(self._group, turn), outcome.error or "")
+        if not is_message:
+            self._hold_call(turn)
+            return outcome
+        if turn.blame.counted:  # without a recorded outcome, it would count as a crash
+            return outcome._replace(retry=True)
+        with self._lock:
+            self._held_messages[turn] = outcome._replace(cause=outcome.cause or turn.cause)
+        return outcome._replace(is_held=True)
+
+    def _hold_call(self, turn: Turn) -> None:
+        """Delay the error of another process's call. That client resends it to the next worker."""
+        stop = self.stop
+        patience = Deadline(CALL_HOLD_S)
+        self._held_calls.add(turn)
+        while stop.holds_failures and self in stop.guards and not turn.is_cancelled:
+            with self._lock:
+                is_needed = turn.actor.depth or any(map(self._is_own_call, turn.actor.queue))
+            has_timed_out = patience.expired and not stop.is_draining
+            if (is_needed or has_timed_out) and not stop.is_certain:
+                break
+            time.sleep(_POLL_INTERVAL_S)
+        self._held_calls.discard(turn)
+
+    def _is_own_call(self, turn: Turn) -> bool:
+        if turn.stream is None:
+            return False
+        is_nested = turn.origin is not None
+        return is_nested or self.stop.is_own_caller(self._group, turn.stream.caller.id)
+
+    # -- in the event loop ----------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """Bring the host in line with the shutdown state."""
+        is_stopping = self.stop.holds_failures
+        with self._lock:
+            self._steps.defers_timeouts = is_stopping
+            if self.stop.is_draining != self._steps.is_draining:
+                self._set_draining(self.stop.is_draining)
+            if not (self._held_steps or self._held_messages):
+                return
+            self._release_steps(is_stopping)
+            if not is_stopping:
+                self._release_messages()
+                return
+            unlogged = [item for item in self._held_steps.items() if not item[1].is_logged]
+        for attempt, held in unlogged:
+            held.is_logged = True
+            self.stop.log_held(describe(self._group, attempt), held.entry.error)
+
+    def count_running(self) -> int:
+        """The number of steps and turns that the grace period waits for. Later calls do not count,
+        or busy clients would prolong it."""
+        with self._lock:
+            return len(self._working_steps()) + len(self._working_turns())
+
+    def is_recording(self) -> bool:
+        """Whether the result of a step that finished while draining is not committed yet."""
+        with self._lock:
+            finished = self._steps.finished_in_drain
+            for actor in [actor for actor in finished if not _has_unrecorded_steps(actor)]:
+                # Later calls of the actor must not move the commit that this waits for.
+                commit = finished[actor] = finished[actor] or actor.commit
+                if actor.slot.forgotten or commit <= actor.slot.committed:
+                    del finished[actor]
+            return bool(finished)
+
+    def is_committing(self) -> bool:
+        """Whether the host awaits a commit, after which it may report a failure."""
+        with self._lock:
+            return self._host.store.is_writing
+
+    def awaited_by_steps(self) -> Iterator[ActorName]:
+        """The actors that the running steps wait for."""
+        with self._lock:
+            attempts = self._working_steps()
+        for attempt in attempts:
+            context = attempt.context
+            yield from targets_of(attempt) if context is None else context._awaited_runs()  # noqa: SLF001
+
+    def awaited_turns(self) -> list[Turn]:
+        """The turns that the grace period waits for."""
+        with self._lock:
+            return self._working_turns()
+
+    def note_handover(self) -> None:
+        """Remember the unfinished work, because the host forgets the slots that it releases."""
+        with self._lock:
+            self._at_handover = self._unfinished()
+
+    def interrupted(self) -> tuple[list[str], list[str]]:
+        """Describe the steps, and the messages and calls, that the handover left unfinished."""
+        with self._lock:
+            left = filter(_was_left, self._at_handover)
+            unfinished = dict.fromkeys([*left, *self._unfinished()])
+        steps = [describe(self._group, work) for work in unfinished if isinstance(work, Attempt)]
+        turns = [describe(self._group, work) for work in unfinished if isinstance(work, Turn)]
+        return steps, turns
+
+    # -- with the lock --------------------------------------------------------------------------
+
+    def _set_draining(self, is_draining: bool) -> None:
+        self._steps.is_draining = is_draining
+        self._turns_at_drain = set(self._turns.scheduler.running if is_draining else ())
+        slots = self._host.slots.values() if is_draining else ()
+        actors = (actor for slot in slots for actor in slot.actors.values() if actor.run)
+        self._steps.finished_in_drain = dict.fromkeys(actors, 0)
+
+    def _release_steps(self, is_stopping: bool) -> None:
+        for attempt, held in list(self._held_steps.items()):
+            if attempt.is_over or (held.notice_delay.expired and not is_stopping):
+                del self._held_steps[attempt]
+                if not attempt.is_left:
+                    self._steps.report(attempt, held.entry)
+
+    def _release_messages(self) -> None:
+        for turn in [turn for turn in self._held_messages if turn.actor.turn is not turn]:
+            outcome = self._held_messages.pop(turn)
+            if not turn.actor.slot.forgotten and turn in (turn.actor.paused or ()):
+                self.released[turn] = outcome
+                self._turns.resume_messages(turn.actor)
+
+    def _working_steps(self) -> list[Attempt]:
+        """A step that only waits for a call or a run loses nothing by a restart."""
+        return [
+            attempt
+            for attempt in (*self._steps.running, *self._steps.stopped.deadlines)
+            if not (attempt.step.target.is_repeatable or attempt in self._held_steps)
+            if not (attempt.is_detached and name_of(attempt) in self.stop.held_detached)
+        ]
+
+    def _working_turns(self) -> list[Turn]:
+        running = self._turns.scheduler.running
+        return [turn for turn in self._turns_at_drain - self._held_calls if turn in running]
+
+    def _unfinished(self) -> list[Attempt | Turn]:
+        steps = (step for step in self._steps.running if not step.step.target.is_repeatable)
+        turns = (turn for turn in self._turns.scheduler.running if turn.run is None)
+        return [*steps, *turns, *self._held_messages]
+
+
+def _has_unrecorded_steps(actor: Actor) -> bool:
+    return actor.run is not None and bool(actor.run.unrecorded) and not actor.slot.forgotten
+
+
+def _was_left(work: Attempt | Turn) -> bool:
+    return work.is_left if isinstance(work, Attempt) else work.is_cancelled

@@ -1,0 +1,204 @@
+"""The waits and reports of an embedded island's shutdown, including its grace period."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.runtime.program_stop import ProgramStop
+from paxos_ray.local.server import outcome_of, settle
+from paxos_ray.retry import Deadline
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.runtime.stop_guard import StopGuard
+
+T = TypeVar("T")
+
+log = logging.getLogger("paxos_ray")
+
+RECORD_TIMEOUT_S = 5.0
+"""How long the results of steps that finished within the grace period may take to commit."""
+
+FLUSH_TIMEOUT_S = 5.0
+"""How long a stop waits for the handlers of the failure log."""
+
+_COMMIT_TIMEOUT_S = 0.2
+_POLL_INTERVAL_S = 0.02
+_LOOP_TIMEOUT_S = 0.5
+_MAX_LISTED = 10
+
+
+class Shutdown:
+    """Stops the work of the island whose program uses `client`.
+
+    Its methods can be called repeatedly and from several threads, since a signal can arrive at any
+    point of a shutdown. They inspect hosts only in the event loop: a signal must not interrupt the
+    main thread while it holds a host's lock."""
+
+    def __init__(self, client: Client, grace_s: float) -> None:
+        self.grace_s = grace_s
+        self.state: ProgramStop[StopGuard] = ProgramStop(self._is_own_caller)
+        self._client = client
+        self._grace: Deadline | None = None
+        self._is_waiting = False
+        self._flush_left_s = FLUSH_TIMEOUT_S
+        self._pending_calls: list[Any] = []  # their responses
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the island is in its grace period or closing."""
+        return self._is_waiting or self.state.is_certain
+
+    def start_grace(self) -> None:
+        """Hold failures and start the grace period, unless it has started already."""
+        self.state.holds_failures = True
+        if not self.grace_s or self._grace is not None or self._client.closed:
+            return
+        self._grace = Deadline(self.grace_s)
+        self.state.is_draining = True
+        if _in_loop(self._start_draining, default=True):
+            log.log(
+                logging.WARNING if os.isatty(2) else logging.INFO,  # a person is waiting
+                "island %r is stopping, and is waiting up to %g s for running work. Press Ctrl-C "
+                "to stop immediately",
+                self._client.island,
+                self.grace_s,
+            )
+
+    def await_grace(self) -> None:
+        """Wait until the running work is finished and recorded, or the grace period is over."""
+        self._is_waiting = True
+        try:
+            self.start_grace()
+            if self._grace is not None and not self._grace.expired:
+                self._wait_while(self._has_work, self._grace)
+                self._wait_while(self._is_recording, Deadline(RECORD_TIMEOUT_S))
+        finally:
+            self._is_waiting = False
+
+    def end_grace(self) -> None:
+        """Cut the grace period short, if it has started. Safe in a signal handler."""
+        if (grace := self._grace) is not None:
+            grace.at = time.monotonic()
+
+    def resume(self) -> None:
+        """Return to normal operation, because the program survived."""
+        if not self.is_active:
+            self._grace = None
+            self._pending_calls = []
+            self._flush_left_s = FLUSH_TIMEOUT_S
+            self.state.resume()
+
+    def has_waiting_steps(self) -> bool:
+        """Whether a running step waits for an actor or a run. Call it in the event loop."""
+        return any(any(guard.awaited_by_steps()) for guard in self.state.guards)
+
+    def flush_failure_log(self) -> None:
+        """Wait until the recorded failures are logged. All calls of one stop share a timeout."""
+        if not self.state.is_certain:  # a caller can see a failure before its host does
+            self._wait_while(self._is_committing, Deadline(_COMMIT_TIMEOUT_S))
+        deadline = Deadline(self._flush_left_s)
+        logs = _in_loop(lambda: list(self.state.failure_logs), default=[])
+        unlogged = sum(failures.flush(deadline) for failures in logs)
+        if unlogged and self._flush_left_s:
+            log.warning(
+                "%s may be missing from the log, because its handlers took more than %g s at "
+                "shutdown. `paxos-ray runs ls` and `paxos-ray messages` show what failed",
+                _count(unlogged, "failure"),
+                FLUSH_TIMEOUT_S,
+            )
+        self._flush_left_s = deadline.left_s()
+
+    def log_unfinished(self) -> None:
+        """Log the work that the stop interrupts and the calls that it drops, if there are any."""
+        if losses := _in_loop(self._describe_losses, default=[]):
+            log.warning(
+                "stopping island %r %s. To let work finish, %s",
+                self._client.island,
+                "; ".join(losses),
+                f"raise grace_s (now {self.grace_s:g})"
+                if self.grace_s
+                else "pass grace_s to embed",
+            )
+
+    def _wait_while(self, condition: Callable[[], bool], deadline: Deadline) -> None:
+        while not (deadline.expired or self._client.closed) and _in_loop(condition, default=True):
+            time.sleep(_POLL_INTERVAL_S)
+
+    def _is_own_caller(self, group: str, id: str) -> bool:
+        from paxos_ray.durable.calling.caller import ActorCaller
+
+        caller = self._client.callers.get(group)
+        return isinstance(caller, ActorCaller) and caller._calls.caller_id == id  # noqa: SLF001
+
+    # -- in the event loop ----------------------------------------------------------------------
+
+    def _start_draining(self) -> bool:
+        """Returns whether there is work to wait for."""
+        for guard in self.state.guards:
+            guard.tick()
+        self._pending_calls = self._unanswered()
+        return self._is_running()
+
+    def _has_work(self) -> bool:
+        return self._is_running() or self._is_recording()
+
+    def _is_running(self) -> bool:
+        while self._pending_calls and self._pending_calls[-1].done():
+            self._pending_calls.pop()
+        has_calls = bool(self._pending_calls) and self._client.writing
+        return has_calls or any(guard.count_running() for guard in self.state.guards)
+
+    def _is_recording(self) -> bool:
+        return any(guard.is_recording() for guard in self.state.guards)
+
+    def _is_committing(self) -> bool:
+        return any(guard.is_committing() for guard in self.state.guards)
+
+    def _unanswered(self) -> list[Any]:
+        """The responses of the program's pending writes, actor calls and messages."""
+        responses = list(self._client._calls.unanswered_writes())  # noqa: SLF001
+        for caller in self._client.callers.copy().values():
+            responses += caller.unanswered()
+        return responses
+
+    def _describe_losses(self) -> list[str]:
+        steps: list[str] = []
+        turns: list[str] = []
+        for guard in self.state.guards:
+            host_steps, host_turns = guard.interrupted()
+            steps += host_steps
+            turns += host_turns
+        losses = []
+        if steps:
+            count = _count(len(steps), "step")
+            losses.append(f"interrupted {count}, to run again on the next start ({_listed(steps)})")
+        if turns:
+            losses.append(f"interrupted {_count(len(turns), 'method')} ({_listed(turns)})")
+        if dropped := len(self._unanswered()):
+            losses.append(f"dropped {_count(dropped, 'unanswered call')} of this program")
+        return losses
+
+
+def _in_loop(function: Callable[[], T], default: T) -> T:
+    """Call `function` in the clients' event loop. Returns `default` if that loop is stuck."""
+    future: Future[T] = Future()
+    shared_loop().call_soon_threadsafe(lambda: settle(future, *outcome_of(function)))
+    try:
+        return future.result(_LOOP_TIMEOUT_S)
+    except TimeoutError:
+        return default
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(sorted(names)[:_MAX_LISTED]) + (", ..." if len(names) > _MAX_LISTED else "")
