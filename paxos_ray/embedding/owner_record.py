@@ -71,6 +71,8 @@ def this_process() -> Owner:
 def write_owner(file: int, owner: Owner) -> None:
     """Replace the content of the open file. Raises `OSError`."""
     fields = owner._replace(sessions=owner.sessions[-_MAX_SESSIONS:])._asdict()
+    if not owner.grace_s:  # the record is then exactly that of 0.15
+        del fields["grace_s"]
     record = json.dumps({"format": FORMAT, **fields})
     os.pwrite(file, record.ljust(_RECORD_BYTES - 1).encode() + b"\n", 0)
 

@@ -14,13 +14,14 @@ from tests.support.soon import SOON_S
 pytestmark = pytest.mark.slow
 
 SITE = """
-    note("second" if os.path.exists("notes") else "first")
+    from paxos_ray.embedding.ownership import is_wanted
+
     island = paxos_ray.embed("shop", storage="state")
 
     def app(environ, start_response):
         if environ["PATH_INFO"] == "/slow":
             note("slow")
-            while "second" not in open("notes").read():
+            while not is_wanted("state/shop"):
                 time.sleep(0.01)
             time.sleep(8)  # longer than embed waits for an owner that is not stopping
         start_response("200 OK", [])
