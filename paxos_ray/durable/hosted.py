@@ -51,6 +51,10 @@ def hosted(*, around: Hook | None = None, shared_loop: bool | None = None) -> Ca
     the exception of the call, and can raise another one, but cannot suppress it. It ends before the
     commit, and runs again whenever the method or step does.
 
+    Concurrent `async` steps share one thread, so keep what the hook opens in a `ContextVar`, never
+    in a thread-local. SQLAlchemy's `scoped_session` is thread-local unless you pass a `scopefunc`,
+    and one step's rollback would discard another step's rows.
+
     There is no hook around a workflow's own method, which is replayed. Nor is there one around a
     step whose work is done elsewhere: a Ray task, or a method of a handle.
 
