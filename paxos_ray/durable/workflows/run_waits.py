@@ -21,6 +21,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import is_in_step
@@ -159,7 +160,7 @@ class EndWait:
                 detail += f": {status.error}"
             elif status.waits_for:
                 detail += f": it waits for {status.waits_for}"
-        raise TimedOut(f"{self._handle!r} has not ended within {self._limit_s:g} s{detail}")
+        raise timed_out(f"{self._handle!r} has not ended within {self._limit_s:g} s{detail}")
 
 
 def next_output(
@@ -189,7 +190,7 @@ async def _next_page(
         async with asyncio.timeout(_answer_s(limit_s)) as limit:
             return await output_of(client, name, offset, is_enough)
     detail = "" if run is None else f". {describe_wait(run)}"
-    raise TimedOut(f"{handle!r} has emitted nothing for {limit_s:g} s; you can wait again{detail}")
+    raise timed_out(f"{handle!r} has emitted nothing for {limit_s:g} s; you can wait again{detail}")
 
 
 def _answer_s(limit_s: float | None) -> float | None:
