@@ -57,9 +57,10 @@ def write_project(programs, source):
 
 
 @pytest.mark.slow
-def test_an_application_with_models_is_edited(tmp_path):
+@pytest.mark.parametrize("source", [SHARED, "True"])
+def test_an_application_with_models_is_edited(tmp_path, source):
     with Programs(tmp_path) as programs:
-        write_project(programs, SHARED)
+        write_project(programs, source)
         programs.start("-m", "django", "runserver", "--settings=settings", "127.0.0.1:0")
         check_edit(programs, "shop/carts.py")
 

@@ -29,3 +29,5 @@ class Call:
     is_kept: bool = False  # the store has a copy of the call: rule "kept calls"
     lost_hosts: int = 0  # how many hosts were lost while they had it
     on_finished: Callable[[], None] | None = None
+    on_duplicate: Callable[[], None] | None = None
+    """Called before the response is set, if the store has added no message for the `operation`."""

@@ -187,6 +187,8 @@ class PendingCalls:
             stream.last_message = max(stream.last_message, number)
         self._finish([call])
         if error is None:
+            if not number and call.on_duplicate is not None:
+                call.on_duplicate()
             call.response.set_result(None)
         else:
             call.response.set_error(error)

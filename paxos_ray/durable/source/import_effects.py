@@ -141,7 +141,7 @@ class _Search:
                         self._pass_result_on(name.module, value)
 
     def _pass_result_on(self, module: str, call: ast.AST) -> None:
-        """As in `get_registry().add(…)`, a function may return a global variable."""
+        """Note the global variables that a call may return, as in `get_registry().add(…)`."""
         for name in self._origins(module, call.func) if isinstance(call, ast.Call) else ():
             for node in chain.from_iterable(map(ast.walk, self._definitions(name))):
                 if isinstance(node, ast.Return) and node.value is not None:

@@ -83,7 +83,7 @@ class Run(Identified, Generic[R]):
     A completed or cancelled run is kept for the group's `keep_runs_s`, even if its actor is
     deleted. A child stays beyond this time while its parent can ask for it: until the parent
     completes, is cancelled or is deleted. If a step has called the child, it stays only until that
-    step's result is recorded.
+    step's result is recorded. Retention counts only the time during which the island runs.
 
     A failed run is kept until it is retried or deleted, or for `keep_failed_runs_s`, with its
     children and the idempotency keys of its unfinished steps. But a periodic timer keeps only its

@@ -32,6 +32,7 @@ from paxos_ray.durable.calling.waiters import Arguments, Blocking, Waiter, finis
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.data.trace_headers import with_current_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
+from paxos_ray.durable.workflows.overdue_runs import CHECK_TIMEOUT_S, overdue_runs
 from paxos_ray.durable.workflows.reports import read_status
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.handles.idempotency import IdempotencyKey, current_step
@@ -59,7 +60,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import ProcessForked
+from paxos_ray.wire.errors import ProcessForked, TimedOut
 
 _START_BYTES: Final = 2_048  # counts for an unanswered start, besides its arguments and attributes
 _WARNING_INTERVAL_S: Final = 10.0
@@ -81,12 +82,13 @@ class StartResponse(Response[Run[Any]]):
     """The response to a start. A run that was refused leaves no trace on the island, so this logs
     its error if it is dropped before it `is_read`."""
 
-    __slots__ = ("_run", "is_read")
+    __slots__ = ("_run", "is_read", "overdue_check")
 
     def __init__(self, run: Run[Any], weight: int) -> None:
         super().__init__(weight)
         self._run = run
         self.is_read = False
+        self.overdue_check: Response[None] | None = None
 
     def __del__(self) -> None:
         if self._error is None or self.is_read or isinstance(self._error, ProcessForked):
@@ -128,7 +130,11 @@ class RunStarter(NamedTuple):
         """Start a run, and wait until it is in the log, or is part of the present turn."""
         response = await self.send(waiter, args, kwargs)
         response.is_read = True
-        return await waiter.result(response, limit_s=None)
+        run = await waiter.result(response, limit_s=None)
+        if response.overdue_check is not None:  # a script could exit before the warning
+            with suppress(TimedOut):
+                await waiter.result(response.overdue_check, CHECK_TIMEOUT_S)
+        return run
 
     async def send(self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]) -> StartResponse:
         """Start a run, without waiting for the store's answer."""
@@ -182,6 +188,8 @@ class RunStarter(NamedTuple):
             send_with_turn(client, message)
             if lazy_hosts:
                 note_use(client, self.group)
+            if self.options.run_id is not None:
+                self._sample_overdue(id)
             response.set_result(run)
             return response
         await self._post(waiter, self._with_key(start, id, digest), response, loan)
@@ -219,7 +227,7 @@ class RunStarter(NamedTuple):
         return with_key(start, own.key, own.ttl_ms, compared)
 
     async def _post(
-        self, waiter: Waiter, start: Operation, response: Response[Any], loan: Loan | None
+        self, waiter: Waiter, start: Operation, response: StartResponse, loan: Loan | None
     ) -> None:
         """Send a start that is not part of a turn, as soon as the client has capacity."""
         client = self.client
@@ -234,7 +242,18 @@ class RunStarter(NamedTuple):
             response.may_repeat = step._may_repeat
         call = Call(self.key, self.method, b"", response, operation=start)
         call.is_concurrent = self.options.is_unordered
+        if self.options.run_id is not None:
+            call.on_duplicate = partial(self._check_overdue, self.options.run_id, response)
         self._caller.add(call)
+
+    def _check_overdue(self, id: str, response: StartResponse) -> None:
+        run = RunName(self.group, self.key, id)
+        response.overdue_check = overdue_runs(self.client, self.group).check(self.client, run)
+
+    def _sample_overdue(self, id: str) -> None:
+        if not getattr(current_context.get(), "is_replaying", False):
+            run = RunName(self.group, self.key, id)
+            overdue_runs(self.client, self.group).sample(self.client, run, self.method)
 
     @property
     def _caller(self) -> ActorCaller:
