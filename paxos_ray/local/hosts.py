@@ -15,7 +15,6 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.durable.code.group_variables import GroupVariables, SharedEnvironment
-from paxos_ray.durable.runtime.requests import host_handlers
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.local.processes import LocalProcesses
@@ -297,6 +296,8 @@ def _is_changing(group: Summary) -> bool:
 
 
 async def _answer_request(service: HostService, request: PlainRequest, done: Done) -> None:
+    from paxos_ray.durable.runtime.requests import host_handlers
+
     try:
         answer = await host_handlers(service).answer_async(parse_request(*request))
     except Exception as error:  # noqa: BLE001 - the caller gets it

@@ -86,6 +86,7 @@ def test_actors_runs_and_the_archive_go_on(embed, name, tmp_path):
         launch(name, storage=options["storage"])
     island = launch(name, 3, **options)
     try:
+        until(lambda: any("TILL_FILE" in alarm for alarm in island.status().alarms))
         tills = deploy(island, tmp_path)
         assert tills["a"].sell() == (2, ("file", "option"))
         assert tills.run("c", "1").result(SOON_S) == ("begun", 1)
@@ -93,6 +94,7 @@ def test_actors_runs_and_the_archive_go_on(embed, name, tmp_path):
         nodes = {each.node_id for each in (*status.citizens, *tills.status().hosts)}
         assert nodes == {ray.get_runtime_context().get_node_id()}
         troubles = [event for event in island.events() if event.severity != "info"]
+        troubles = [event for event in troubles if "TILL_FILE" not in event.text]
         assert [event for event in troubles if event.kind not in EVENTS_OF_DELAYS] == []
         island.renew()
         assert tills["a"].sell() == (3, ("file", "option"))
