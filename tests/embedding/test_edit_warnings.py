@@ -75,7 +75,7 @@ def start_waiting(workflow):
 
 
 def findings(caplog):
-    return [message for message in caplog.messages if "current code" in message]
+    return [message for message in caplog.messages if "with the current code" in message]
 
 
 @pytest.mark.parametrize("options", [{}, {"source": True}, {"migrate": True}], ids=str)
