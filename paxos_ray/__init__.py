@@ -91,6 +91,7 @@ if TYPE_CHECKING:  # `lazy` imports each public name at its first use, so Ray on
     from paxos_ray.durable.workflows.run import Run as Run
     from paxos_ray.durable.workflows.run import RunFollower as RunFollower
     from paxos_ray.durable.workflows.stored import Stored as Stored
+    from paxos_ray.embedding.attach import attach as attach
     from paxos_ray.embedding.embed import embed as embed
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.barrier import Inside as Inside
@@ -120,7 +121,6 @@ if TYPE_CHECKING:  # `lazy` imports each public name at its first use, so Ray on
     from paxos_ray.handles.watch import Watch as Watch
     from paxos_ray.island.archive import archived as archived
     from paxos_ray.island.island import Island as Island
-    from paxos_ray.island.island import attach as attach
     from paxos_ray.island.launch import launch as launch
     from paxos_ray.island.launch import restore as restore
     from paxos_ray.island.ray_cluster import Cluster as Cluster

@@ -20,8 +20,9 @@ def pytest_load_initial_conftests() -> None:
 
 @pytest.fixture
 def paxos_island() -> Iterator[LocalIsland]:
-    """A new, empty island in this process, without Ray: see `paxos_ray.testing.island`. An HTTP
-    router takes it unless this process has an island with the name that it was given."""
+    """A new, empty island in this process, without Ray: see `paxos_ray.testing.island`. `attach`
+    and HTTP routers use it, unless this process has an island with the name that they were given.
+    """
     from paxos_ray.local.stand_ins import standing_in
     from paxos_ray.testing.local.island import island  # only for tests that use it
 

@@ -53,7 +53,8 @@ actors.handles              island.legacy_handles               _counter=counter
 actors.heritage             citizen.legacy_methods              Forebear=FormerCitizen
 actors.heritage             wire.reports                        Estate=InitialState Identity
 actors.heritage             wire.reports                        Statement=Holdings
-actors.island               island.island                       Island attach
+actors.island               island.island                       Island
+actors.island               embedding.attach                    attach
 actors.island               island.legacy_handles               enter
 actors.island               transport.ray_calls                 islands
 actors.keeping              wire.reports                        Digests

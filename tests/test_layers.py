@@ -44,7 +44,7 @@ PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.
 PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 # The extras import the public API. Only the router follows a group by its names.
-FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.island.named_groups"}
+FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.embedding.named_groups"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {

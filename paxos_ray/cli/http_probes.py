@@ -51,12 +51,19 @@ class Probes:
     """Middleware that answers `/livez` and `/readyz`. A group's paths have more segments."""
 
     def __init__(
-        self, app: ASGIApp, island: str, group: str, secret: bytes | None, is_embedded: bool
+        self,
+        app: ASGIApp,
+        island: str,
+        group: str,
+        secret: bytes | None,
+        is_embedded: bool,
+        storage: str | None = None,
     ) -> None:
         self._app = app
         self._island = island
         self._group = group
         self._secret = secret
+        self._storage = storage
         self._is_embedded = is_embedded
         self._checks = {"/livez": _Check(self._is_alive), "/readyz": _Check(self._is_ready)}
 
@@ -81,4 +88,4 @@ class Probes:
         return any(host.slots for host in self._attach().actors(self._group).status().hosts)
 
     def _attach(self) -> paxos_ray.Island:
-        return paxos_ray.attach(self._island, secret=self._secret)
+        return paxos_ray.attach(self._island, storage=self._storage, secret=self._secret)

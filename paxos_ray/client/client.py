@@ -80,6 +80,9 @@ class Client:
     is_in_host = False
     """Whether hosts of durable actors use it. In a host's own process, this is set on the class."""
 
+    is_folder_client = False
+    """Whether it calls a worker in another process. Its handles can exist before that runs."""
+
     on_send: Callable[[Hashable], None] | None = None
     """A test island sets this, to be called in the context of each sender. It gets the group, key,
     method and payload of an actor's call; the group, key and id of a new run; or None."""
@@ -415,8 +418,12 @@ class Client:
             self._close_if(await in_thread(self.link.identify))
         self._dispatch()
         if self._closed is None:
-            ReadLimits().send(self.coordinator.ask, self._on_limits)
+            self.fetch_limits()
             await self.link.keep_line(self._on_relay_lost)
+
+    def fetch_limits(self) -> None:
+        """Ask the island for its limits, in the event loop."""
+        ReadLimits().send(self.coordinator.ask, self._on_limits)
 
     def _on_limits(self, limits: Any, error: Exception | None) -> None:
         """The island has sent its limits. Until then, the defaults apply."""

@@ -12,8 +12,9 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
+from paxos_ray.client.outages import timed_out
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import StorageError, TimedOut
+from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content, digest_of
 
 PIECES_AHEAD = 4
@@ -46,7 +47,7 @@ class CallDeadline:
         """The seconds that are left; None if there is no limit. Raises `TimedOut`."""
         left_s = self._deadline.timeout_s()
         if left_s == 0:
-            raise TimedOut(f"{self._action} took longer than {self._limit_s:g} s{self.trouble}")
+            raise timed_out(f"{self._action} took longer than {self._limit_s:g} s{self.trouble}")
         return left_s
 
     def within(self, max_s: float) -> float:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import Any, Final, Generic, Self, TypeVar
 
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
 from paxos_ray.client.steps import DefaultLimit, is_in_step
 from paxos_ray.machines.values.checks import Duration, seconds
@@ -130,7 +131,7 @@ class LiveIterator(Generic[T]):
         return item
 
     def _timed_out(self, timeout_s: float | None) -> TimedOut:
-        return TimedOut(f"{self!r}: nothing new within {timeout_s:g} s; you can continue to wait")
+        return timed_out(f"{self!r}: nothing new within {timeout_s:g} s; you can continue to wait")
 
     def __iter__(self) -> Self:
         return self

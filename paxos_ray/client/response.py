@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
 from paxos_ray.client.steps import waits_through_outage
 from paxos_ray.machines.errors import UnknownObject
@@ -112,7 +113,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
             try:
                 woken = wakeup.wait(None if deadline is None else deadline.timeout_s())
                 if not woken and not self.done():
-                    raise TimedOut(f"no result within {limit_s:g} s; the call goes on") from None
+                    raise timed_out(f"no result within {limit_s:g} s; the call goes on") from None
             finally:
                 self._forget(wake)
             if self.done() or not waits_through_outage():

@@ -24,17 +24,26 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
+from math import inf
 from typing import Any, Final, Self, TypeVar, Unpack, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import check_consistency
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import origin_of_task, repeater_for
 from paxos_ray.client.tracing import API, trace
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingContext, calling_step, current_parent
-from paxos_ray.durable.calling.descriptions import about, ask_recipient, note_kinds, read_about
+from paxos_ray.durable.calling.descriptions import (
+    about,
+    about_query,
+    ask_recipient,
+    note_about,
+    note_kinds,
+    read_about,
+)
 from paxos_ray.durable.calling.large_values import (
     ending_on_error,
     lend_arguments,
@@ -47,6 +56,7 @@ from paxos_ray.durable.calling.parked_calls import Gate
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.shares import Owner
 from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
+from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.protocol import MUST_EXIST, STOPPING, ActorName, Keyed
 from paxos_ray.durable.data.trace_headers import with_current_header, with_header
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, too_large
@@ -77,6 +87,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.level import FIRST
 from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.pickling.by_value import Catalogue
+from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
 
 T = TypeVar("T")
@@ -282,6 +293,28 @@ class ActorMethod(ObjectMethod):
         fields: Mapping[str, Any] = about(self._client, self._object)
         value: dict[str, Any] = fields[field]
         return value
+
+    def _needs_description(self) -> bool:
+        """Whether this is a folder's client that has not read the group's class yet."""
+        client = self._client
+        return client.is_folder_client and ActorCaller.of(client, self._object).about is None
+
+    def _timeout_of(self, kwargs: dict[str, Any]) -> Duration | None:
+        if "timeout_s" not in kwargs:
+            return None
+        if self._needs_description():
+            with suppress(InvalidArgument):  # the argument may be the method's own
+                limit_s = limit_of(kwargs["timeout_s"])
+                description = read_from_worker(self._client, about_query(self._object), limit_s)
+                note_about(self._client, self._object, description)
+        return super()._timeout_of(kwargs)
+
+    async def submit(self, /, *args: Any, **kwargs: Any) -> Response[Any]:
+        """Async version of `remote`: waits for capacity, then returns the response."""
+        if self._needs_description():
+            description = await awaiting(self._client).ask(about_query(self._object), inf)
+            note_about(self._client, self._object, description)
+        return await self._submit(args, kwargs)
 
     # -- the operation of a call or a message ---------------------------------------------------
 

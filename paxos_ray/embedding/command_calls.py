@@ -11,6 +11,9 @@ versions of the protocol have this call."""
 ADMIT = "admit"
 """The first call of a command, with its proof of the island's secret. It returns a `Welcome`."""
 
+ATTACH = "attach"
+"""The first call of a client, with the same proof. It returns a `ClientWelcome`."""
+
 CALL = "call"
 """A call with a `Request`. It returns the result and the error of the method."""
 
@@ -22,10 +25,23 @@ class Welcome(NamedTuple):
     citizen_id: str
 
 
+class ClientWelcome(NamedTuple):
+    """The fields of `Welcome`, and the number of the government that the worker started with."""
+
+    root: str
+    citizen_id: str
+    government: int
+
+
 class Request(NamedTuple):
-    """A call of a method of the island's server, or of the `host` with this id. There are three
-    more: `adopt` takes the sessions that the command has from an earlier connection, `start_hosts`
-    a group that it uses, and `supervise` is that of `Hosts`."""
+    """A call of a method of the island's server, or of the `host` with this id.
+
+    There are four more methods:
+
+    - `adopt` takes the sessions that the caller has from an earlier connection.
+    - `start_hosts` takes a group that the caller uses.
+    - `await_class` delays all later calls while the worker may be about to deploy a group.
+    - `supervise` calls `Hosts.supervise`."""
 
     method: str
     arguments: tuple[Any, ...]

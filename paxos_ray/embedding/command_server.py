@@ -1,4 +1,4 @@
-"""Serves the commands of other processes, through the socket of an island's owner."""
+"""Serves commands and clients in other processes through the socket of an island's owner."""
 
 from __future__ import annotations
 
@@ -19,16 +19,25 @@ from typing_extensions import override
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.core.position import Position
-from paxos_ray.embedding import owner_socket
-from paxos_ray.embedding.command_calls import ADMIT, CALL, MAKE_WAY, Request, Welcome
+from paxos_ray.embedding import owner_socket, volume_socket
+from paxos_ray.embedding.command_calls import (
+    ADMIT,
+    ATTACH,
+    CALL,
+    MAKE_WAY,
+    Request,
+    Welcome,
+)
 from paxos_ray.embedding.hosts import EmbeddedHosts
 from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.reloaders import is_reloader
+from paxos_ray.embedding.remote_sessions import RemoteSessions
+from paxos_ray.embedding.remote_watch import RemoteWatch
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.lines.server import LineServer, Respond, ServedLine
-from paxos_ray.local.server import outcome_of
-from paxos_ray.machines import encode_close
-from paxos_ray.retry import spawn
+from paxos_ray.lines.paced import PacedLine
+from paxos_ray.lines.server import LineServer, Respond
+from paxos_ray.local.server import Done, outcome_of
+from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import NotAdmitted, PaxosError
 
@@ -37,11 +46,16 @@ log = logging.getLogger("paxos_ray")
 _RETURN_TIMEOUT_S = 3.0  # for the commands of the last owner, before their sessions are ended
 _STOP_TIMEOUT_S = 5.0
 _ACCEPT_RETRY_DELAY_S = 1.0
+_VOLUME_POLL_INTERVAL_S = 0.5
+_CLASS_POLL_INTERVAL_S = 0.01
+_LAST_EVENTS_TIMEOUT_S = 0.25
+_PIECE_METHODS = "keep_piece", "read_piece"
+_MAX_PIECES = 4  # of large values, in progress on one connection
 
 
 class CommandServer:
     """Listens until the `server` ends. It does all work in the clients' event loop, and never waits
-    for a command.
+    for a caller.
 
     `stop` stops the island within a time. `before_sessions` is called in a thread before the first
     session of a command is opened."""
@@ -60,13 +74,11 @@ class CommandServer:
         self._stop = stop
         self._before_sessions = before_sessions
         self._prepared: asyncio.Task[None] | None = None
-        self._listener: socket.socket | None = None
+        self._listeners: list[socket.socket] = []
         self._is_closed = False
         self._loop = shared_loop()
-        state = server.citizen.state
-        with state.lock:
-            present = set(state.applied_log.replica.session_names())
-        self._note_sessions(frozenset(ownership.predecessor.sessions) & present)
+        self.sessions = RemoteSessions(ownership, server)
+        volume_socket.remove(ownership.directory)
         owner_socket.remove(ownership.predecessor.socket_path)
 
     def listen(self, hosts: EmbeddedHosts | None) -> None:
@@ -76,13 +88,17 @@ class CommandServer:
         token = os.urandom(16).hex()
         self.key = self._ownership.address(token).key
         try:
-            self._listener, path = owner_socket.listen(self.key)
+            listener, path = owner_socket.listen(self.key)
         except OSError as error:
-            log.warning("commands cannot reach %s: %s", self._ownership.directory, error)
+            log.warning(
+                "clients and commands cannot reach %s: %s", self._ownership.directory, error
+            )
             return
+        self._listeners.append(listener)
+        self.government = self.server.citizen.state.applied_log.replica.applied.government
         _listening.add(self)
         self._ownership.note(token=token, socket_path=path)
-        self._loop.call_soon_threadsafe(self._begin)
+        self._loop.call_soon_threadsafe(self._begin, listener)
         self.server.lifetime.callback(self.close)
 
     def close(self) -> None:
@@ -90,8 +106,18 @@ class CommandServer:
         if self in _listening:
             self._is_closed = True
             owner_socket.remove(self._ownership.owner.socket_path)
+            volume_socket.remove(self._ownership.directory)
             with suppress(RuntimeError):  # the loop is closed
+                self._send_last_events()
                 self._loop.call_soon_threadsafe(self._close)
+
+    def _send_last_events(self) -> None:
+        watches = [connection.watch for connection in self.connections.copy()]
+        for watch in watches:
+            self._loop.call_soon_threadsafe(watch.finish)
+        deadline = Deadline(_LAST_EVENTS_TIMEOUT_S)
+        for watch in watches:
+            watch.caught_up.wait(deadline.left_s())
 
     # -- in the event loop --------------------------------------------------------------------
 
@@ -116,32 +142,37 @@ class CommandServer:
             self._prepared = self._prepared or spawn(in_thread(self._before_sessions))
             await self._prepared
 
-    def keep_session(self, name: Position) -> None:
-        """Let this session of a command outlive this owner."""
-        self._note_sessions(self.server.command_sessions | {name})
-
     def end_sessions(self, names: frozenset[Position]) -> None:
-        """End these sessions, except those that a connected command has."""
+        """End these sessions, except those that a connected caller still uses."""
+        if not self.is_over:
+            self.sessions.end(names.difference(*(line.sessions for line in self.connections)))
+
+    def _begin(self, listener: socket.socket) -> None:
+        if inherited := self.sessions.of_commands:
+            self._loop.call_later(_RETURN_TIMEOUT_S, self.end_sessions, inherited)
+        self._await_callers(listener)
+        if volume_socket.is_supported():
+            self._serve_containers()
+
+    def _serve_containers(self) -> None:
+        """Listen in the directory, too, once a caller asks for that."""
+        directory = self._ownership.directory
         if self.is_over:
             return
-        names = names.difference(*(each.sessions for each in self.connections))
-        for name in names:
-            self.server.ask("write", (encode_close(name),), lambda *_: None)
-        if names:
-            self._note_sessions(self.server.command_sessions - names)
+        if not volume_socket.is_requested(directory, self.key):
+            self._loop.call_later(_VOLUME_POLL_INTERVAL_S, self._serve_containers)
+            return
+        try:
+            listener = volume_socket.listen(directory)
+        except OSError as error:
+            log.warning("clients in other containers cannot reach %s: %s", directory, error)
+        else:
+            self._listeners.append(listener)
+            self._await_callers(listener)
 
-    def _note_sessions(self, names: frozenset[Position]) -> None:
-        self.server.command_sessions = names
-        self._ownership.note(sessions=tuple(sorted(names)))
-
-    def _begin(self) -> None:
-        if inherited := self.server.command_sessions:
-            self._loop.call_later(_RETURN_TIMEOUT_S, self.end_sessions, inherited)
-        self._await_commands()
-
-    def _await_commands(self) -> None:
-        if self._listener is not None:
-            self._loop.add_reader(self._listener.fileno(), self._accept, self._listener)
+    def _await_callers(self, listener: socket.socket) -> None:
+        if listener in self._listeners:
+            self._loop.add_reader(listener.fileno(), self._accept, listener)
 
     def _accept(self, listener: socket.socket) -> None:
         try:
@@ -150,7 +181,7 @@ class CommandServer:
             return
         except OSError:  # too many open files
             self._loop.remove_reader(listener.fileno())
-            self._loop.call_later(_ACCEPT_RETRY_DELAY_S, self._await_commands)
+            self._loop.call_later(_ACCEPT_RETRY_DELAY_S, self._await_callers, listener)
             return
         if self.is_over or not owner_socket.is_trusted(accepted):
             accepted.close()
@@ -158,34 +189,44 @@ class CommandServer:
             spawn(self._loop.connect_accepted_socket(partial(_Connection, self), accepted))
 
     def _close(self) -> None:
-        if self._listener is not None:
-            self._loop.remove_reader(self._listener.fileno())
-            self._listener.close()
-            self._listener = None
+        while self._listeners:
+            listener = self._listeners.pop()
+            self._loop.remove_reader(listener.fileno())
+            listener.close()
         for connection in list(self.connections):
             connection.close()
 
     def files(self) -> list[int]:
         """The descriptors of its sockets."""
-        listener = [] if self._listener is None else [self._listener.fileno()]
-        return [*listener, *(each.file for each in self.connections)]
+        files = [listener.fileno() for listener in self._listeners]
+        return files + [file for line in self.connections if (file := line.fileno()) is not None]
 
 
-class _Connection(ServedLine):
-    """The line of one command. Its sessions end with it, so a dead command keeps no lock."""
+class _Connection(PacedLine):
+    """The line of one caller. Its sessions end with it, so a dead process keeps no lock."""
 
     def __init__(self, commands: CommandServer) -> None:
-        methods = {MAKE_WAY: commands.make_way, ADMIT: self._admit, CALL: self._serve}
+        methods = {
+            MAKE_WAY: commands.make_way,
+            ADMIT: self._admit,
+            ATTACH: self._attach,
+            CALL: self._serve,
+        }
         super().__init__(LineServer(methods, commands.key))
         self.sessions: frozenset[Position] = frozenset()
         self._commands = commands
+        self.watch = RemoteWatch(commands.server)
         self._is_admitted = False
+        self._is_client = False
+        self._pieces = 0
+        self._class_deadline: Deadline | None = None
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self.file: int = transport.get_extra_info("socket").fileno()
         self._commands.connections.add(self)
+        if self._commands.is_over:
+            self.close()
 
     @override
     def connection_lost(self, error: Exception | None) -> None:
@@ -199,14 +240,23 @@ class _Connection(ServedLine):
         self._is_admitted = True
         respond(pickle.dumps(tuple(Welcome(server.credentials.root, server.citizen_id))), None)
 
+    def _attach(self, proof: bytes, respond: Respond) -> None:
+        server = self._commands.server
+        server.credentials.introductory.verify(ATTACH, proof)
+        self._is_admitted = self._is_client = True
+        welcome = server.credentials.root, server.citizen_id, self._commands.government
+        respond(pickle.dumps(welcome), None)
+
     def _serve(self, pickled: bytes, respond: Respond) -> None:
         if not self._is_admitted:
-            raise NotAdmitted("the command has not shown the island's secret")
+            raise NotAdmitted("the caller has not shown the island's secret")
         commands, done = self._commands, partial(self._answer, respond)
         method, arguments, host = Request._make(pickle.loads(pickled))
         hosts = commands.hosts
-        if commands.is_over:
-            self.close()
+        if method == "watch":
+            self.watch.poll(done, *arguments)
+        elif commands.is_over:
+            pass  # the line closes soon, and the caller then asks the next owner
         elif host is not None and hosts is not None:
             hosts.ask(host, method, arguments, done)
         elif host is not None:
@@ -217,22 +267,63 @@ class _Connection(ServedLine):
             done(None, None)
         elif method == "start_hosts":
             if hosts is not None:
-                hosts.start(*arguments)
+                note_use = hosts.note_client_use if self._is_client else hosts.start
+                note_use(*arguments)
             done(None, None)
         elif method == "adopt":
-            self.sessions |= commands.server.command_sessions.intersection(arguments)
+            self.sessions |= commands.server.remote_sessions.intersection(arguments)
             done(None, None)
         elif method == "open":
             spawn(self._open(done))
+        elif method == "await_class":
+            # Keep-alives wait too, so the delay must stay well below the session's lifetime.
+            deadline = Deadline(commands.server.settings.session_ms / 1000 / 2)
+            self._class_deadline = self._class_deadline or deadline
+            self._await_class(done, self._class_deadline, *arguments)
+        elif method in _PIECE_METHODS:
+            self._transfer_piece(method, arguments, done)
         else:
             commands.server.ask(method, arguments, done)
 
-    async def _open(self, done: Callable[[Any, Exception | None], None]) -> None:
+    def _await_class(self, done: Done, deadline: Deadline, group: str) -> None:
+        """Pause the line, so that no call finds the group missing or outdated during startup."""
+        hosts = self._commands.hosts
+
+        def must_wait() -> bool:
+            return hosts is not None and hosts.may_pass_class(group) and not deadline.expired
+
+        async def wait() -> None:
+            while must_wait() and not self._commands.is_over:  # noqa: ASYNC110 - it depends on time
+                await asyncio.sleep(_CLASS_POLL_INTERVAL_S)
+            done(None, None)
+            self.resume()
+
+        if must_wait():
+            self.pause()
+            spawn(wait())
+        else:
+            done(None, None)
+
+    def _transfer_piece(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        def transferred(result: Any, error: Exception | None) -> None:
+            done(result, error)
+            self._pieces -= 1
+            if self._pieces == _MAX_PIECES - 1:
+                self.resume()
+
+        self._pieces += 1
+        if self._pieces == _MAX_PIECES:
+            self.pause()
+        self._commands.server.ask(method, arguments, transferred)
+
+    async def _open(self, done: Done) -> None:
         def opened(sealed: Any, error: Exception | None) -> None:
+            if self._commands.is_over:  # the stop may have ended this session already
+                return
             if error is None:
                 name = unseal(sealed).position
                 self.sessions |= {name}
-                self._commands.keep_session(name)
+                self._commands.sessions.add(name, self._is_client)
                 if self not in self._commands.connections:
                     self._commands.end_sessions(self.sessions)
             done(sealed, error)
@@ -247,9 +338,7 @@ class _Connection(ServedLine):
     def _answer(self, respond: Respond, result: Any, error: Exception | None) -> None:
         if self not in self._commands.connections:
             return
-        if error is not None and self._commands.is_over:  # the command asks the next owner
-            self.close()
-        else:
+        if error is None or not self._commands.is_over:  # otherwise the caller asks the next owner
             respond(*outcome_of(pickle.dumps, (result, error)))
 
 
@@ -257,12 +346,8 @@ _listening: WeakSet[CommandServer] = WeakSet()
 
 
 def _leave_sockets_to_parent() -> None:
-    """Commands would not notice the end of an owner while its forked child has their sockets."""
-    if files := [file for each in _listening for file in each.files()]:
-        nothing = os.open(os.devnull, os.O_RDWR)
-        for file in files:
-            os.dup2(nothing, file, inheritable=False)
-        os.close(nothing)
+    if files := [file for server in _listening for file in server.files()]:
+        owner_socket.leave_to_parent(files)
     _listening.clear()
 
 

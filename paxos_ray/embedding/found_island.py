@@ -11,7 +11,8 @@ from typing_extensions import override
 
 from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
-from paxos_ray.island.island import Island, attach, embedded_islands
+from paxos_ray.embedding.attach import attach
+from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.pickling.applications import is_importing_stored_version, refuse_in_import
 

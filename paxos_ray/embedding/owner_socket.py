@@ -3,7 +3,8 @@
 It does not lie in the directory, where copies and file watchers would stumble over it, and where
 its path could be too long. On Linux it is abstract: it ends with its process, and a private `/tmp`
 does not hide it. Such a socket has no permissions, so both ends check the other's user, and prove
-that they could read the token in the file `OWNER`. Elsewhere it is a file in a private folder."""
+that they could read the token in the file `OWNER`. Elsewhere it is a file in a private folder.
+Clients in other containers use `volume_socket` instead."""
 
 from __future__ import annotations
 
@@ -11,6 +12,7 @@ import asyncio
 import os
 import socket
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple
@@ -62,6 +64,15 @@ def remove(path: str) -> None:
             os.unlink(os.path.join(folder, _SOCKET_NAME))
         with suppress(OSError):
             os.rmdir(folder)
+
+
+def leave_to_parent(files: Sequence[int]) -> None:
+    """Let go of sockets in a forked child, so that their peers notice when the parent exits. The
+    descriptors stay in use, since their objects may still close them."""
+    nothing = os.open(os.devnull, os.O_RDWR)
+    for file in files:
+        os.dup2(nothing, file, inheritable=False)
+    os.close(nothing)
 
 
 def is_trusted(connection: socket.socket) -> bool:

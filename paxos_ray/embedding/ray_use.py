@@ -51,7 +51,7 @@ class LinkWithRay(LocalLink):
 
     def __init__(self, island: str, server: IslandServer, hosts: Hosts) -> None:
         super().__init__(island, server, hosts)
-        _servers[island, server.credentials] = server
+        register_server(island, server)
 
     @property
     @override
@@ -65,6 +65,11 @@ class LinkWithRay(LocalLink):
     @override
     def pickled(self, is_for_step: bool = False) -> tuple[Any, ...]:
         return embedded_client, (self.island, self.credentials)
+
+
+def register_server(island: str, server: IslandServer) -> None:
+    """Let unpickled handles of this island use the server's first client."""
+    _servers[island, server.credentials] = server
 
 
 def embedded_client(island: str, credentials: Credentials) -> Client:
@@ -102,8 +107,8 @@ class _Absent:
                 return registry.connect(self.island, self._credentials)
         raise UnknownIsland(
             f"this handle is of the island {self.island!r}, which another process has embedded, "
-            "or which has stopped. Pass values instead of the handle. For several processes, run "
-            "the island on Ray, with launch in place of embed"
+            "or which has stopped. Pass values instead of the handle. On the same machine, you can "
+            f"also use handles from paxos_ray.attach({self.island!r}, storage=...)"
         )
 
 

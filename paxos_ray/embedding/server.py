@@ -53,8 +53,8 @@ class EmbeddedServer(IslandServer):
         self.look = citizen.replica_queries.answer
         self.watch = citizen.await_events
         self.extract = citizen.read_log
-        self.command_sessions: frozenset[Position] = frozenset()
-        """The sessions of commands in other processes, which outlive this owner."""
+        self.remote_sessions: frozenset[Position] = frozenset()
+        """The sessions of commands and clients, which outlive this owner."""
         self.handlers = Handlers(
             *citizen_handlers(citizen),
             ReadLimits.handler(lambda _: self.settings.limits),

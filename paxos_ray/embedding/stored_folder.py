@@ -7,8 +7,7 @@ import threading
 from pathlib import Path
 from urllib.parse import unquote
 
-from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
-from paxos_ray.embedding.command_client import OwnerProxy
+from paxos_ray.embedding.command_client import CommandProxy
 from paxos_ray.island.island import Island
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.storage.directory import LOCK, STORED
@@ -24,7 +23,7 @@ class StoredFolder:
 
     def __init__(self, path: str) -> None:
         self.path = local_path(path, "the folder").absolute()
-        self._attached: dict[str, tuple[OwnerProxy, Island]] = {}
+        self._attached: dict[str, tuple[CommandProxy, Island]] = {}
         self._attaching = threading.Lock()
 
     @property
@@ -37,7 +36,7 @@ class StoredFolder:
         return sorted(unquote(each.name) for each in self.path.glob("*") if _has_island(each))
 
     def attach(self, name: str, secret: bytes | None) -> Island:
-        """A handle of an island, until `close`. Raises the errors of `OwnerProxy`."""
+        """A handle of an island, until `close`. Raises the errors of `CommandProxy`."""
         credentials = credentials_of(check_name(name), secret)
         with self._attaching:
             if name not in self._attached or not self._attached[name][0].running:
@@ -49,9 +48,8 @@ class StoredFolder:
                     )
                 if name in self._attached:
                     self._leave(name)
-                proxy = OwnerProxy(name, directory, credentials)
+                proxy = CommandProxy(name, directory, credentials)
                 self._attached[name] = proxy, Island(name, proxy.clients[0])
-                lazy_hosts[proxy.clients[0].link.hosts] = proxy.note_use
             return self._attached[name][1]
 
     def is_attached(self, name: str) -> bool:
@@ -69,7 +67,6 @@ class StoredFolder:
 
     def _leave(self, name: str) -> None:
         proxy, _ = self._attached.pop(name)
-        del lazy_hosts[proxy.clients[0].link.hosts]
         proxy.close()
 
 

@@ -40,7 +40,7 @@ _BATCH = 200  # operations in one entry
 
 
 def end_owner(server: EmbeddedServer, is_orderly: bool, deadline: Deadline) -> None:
-    """End all hosts, and all sessions but those of commands. If that `is_orderly`, it counts as no
+    """End the owner's hosts and sessions. If that `is_orderly`, it counts as no
     death for any message or step. Raises `TimeoutError` after the `deadline`, and the island's
     error if it has stopped."""
     thread = server.thread
@@ -55,7 +55,7 @@ def end_owner(server: EmbeddedServer, is_orderly: bool, deadline: Deadline) -> N
             batch = encode_batch(session, first + 1, first, operations[first : first + _BATCH])
             write(thread, batch).result(deadline.timeout_s())
     sessions = thread.inspect(Replica.session_names).result(deadline.timeout_s())
-    ending = [name for name in sessions if name not in server.command_sessions]
+    ending = [name for name in sessions if name not in server.remote_sessions]
     for closing in [write(thread, encode_close(name)) for name in ending]:
         closing.result(deadline.timeout_s())
 

@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeVar
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
@@ -168,7 +169,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                 raise NotHeld(f"{spec.handle!r}: retired while request {answer[1]} was waiting")
             # A request that was never queued, as the session had ended before, is made once more.
             if status is WAITING or ((tried or answer) and not (yield from has_time())):
-                raise TimedOut(
+                raise timed_out(
                     f"{spec.handle!r}: {spec.timeout_message}; the request was withdrawn"
                 )
             tried = True
@@ -226,7 +227,7 @@ def _naming_timeouts(handle: StandardObject, message: str) -> Iterator[None]:
     except (NoQuorum, NotSent, OutcomeUnknown):
         raise  # their messages say more
     except TimedOut:
-        raise TimedOut(f"{handle!r}: {message}") from None
+        raise timed_out(f"{handle!r}: {message}") from None
 
 
 def _final_status(

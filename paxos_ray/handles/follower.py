@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Self
 
+from paxos_ray.client.outages import timed_out
 from paxos_ray.wire.errors import EntryGone, IslandShutDown, Overloaded, TimedOut
 
 _RETRY_DELAY_S = 0.5  # after a transient error
@@ -87,7 +88,7 @@ class LocalView:
             satisfied = follower.changed.wait_for(lambda: follower.ended or predicate(), limit_s)
         if not satisfied:
             cause = "" if follower.last_error is None else f" ({follower.last_error})"
-            raise TimedOut(f"{timeout_message}{cause}")
+            raise timed_out(f"{timeout_message}{cause}")
         if follower.ended is not None:
             raise follower.ended.with_traceback(None)
 

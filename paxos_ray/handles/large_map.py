@@ -9,7 +9,7 @@ from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
-from paxos_ray.client.large_values import CallDeadline, fetch, is_stored, send
+from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
 from paxos_ray.handles.map import Map
@@ -137,7 +137,7 @@ class LargeMap:
 
     def _send(self, packed: PackedValue, deadline: CallDeadline) -> None:
         while not send(self._client.link.value_stores, packed, deadline):
-            if deadline.trouble:
+            if deadline.trouble and not self._client.is_folder_client:
                 log.warning(
                     "%r: a value is not stored yet%s. It is sent again. Check that they can reach "
                     "this process at the address that Ray knows, ray.util.get_node_ip_address()",
@@ -164,12 +164,17 @@ class LargeMap:
             if pickled is not None:
                 code = receiver.get()
                 return unpack_value(pickled, code.load_large) if code else unpack_value(pickled)
-            if patience.expired:
+            if patience.expired and not self._worker_may_have(content, deadline):
                 raise ValueLost(
                     f"{self!r}: no citizen that answers has an intact copy of the value of "
                     f"{key!r}: put it again, or delete the key"
                 )
             time.sleep(_RETRY_DELAY_S)
+
+    def _worker_may_have(self, content: Content, deadline: CallDeadline) -> bool:
+        """Whether a failed read may be due only to a restart of this client's worker."""
+        client = self._client
+        return client.is_folder_client and not is_lost(client.link.value_stores, content, deadline)
 
     @takes_key
     def delete(self, key: str, *, timeout_s: Duration | None = None) -> bool:

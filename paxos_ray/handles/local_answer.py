@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
 from paxos_ray.handles.follower import CopyFollower, LocalView
@@ -136,7 +137,7 @@ class _AnswerFollower(CopyFollower):
         with suppress(Exception):  # the reader gets it
             answer.result(_ANSWER_TIMEOUT_S)
         if not answer.done():
-            raise TimedOut("the island does not answer")
+            raise timed_out("the island does not answer")
         if isinstance(answer.error, IslandShutDown):
             raise answer.error
         with self.changed:

@@ -20,6 +20,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.interfaces import ArgumentFailed, References
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
 from paxos_ray.client.repeats import is_repeating, repeats, warn_of_repeat
 from paxos_ray.client.response import Response
@@ -41,7 +42,7 @@ from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import REGISTRY, unqualified
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
-from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, PaxosError, TimedOut
+from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, PaxosError
 
 if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
@@ -401,5 +402,5 @@ class Method(Identified, Generic[T]):
         except Overloaded as error:
             if time.monotonic() - began < limit_s:  # not refused for lack of time
                 raise
-            raise TimedOut(f"the call was not made within {limit_s:g} s: {error}") from None
+            raise timed_out(f"the call was not made within {limit_s:g} s: {error}") from None
         return response.result_within(limit_s, time.monotonic() - began)

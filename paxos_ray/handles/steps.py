@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 from paxos_ray.client.feature_level import MAX_LOOP_BLOCK_S
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.live_iterator import at_least_answer_time, limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.standard import StandardCall
@@ -134,7 +135,7 @@ async def _result(response: Response[T], limit_s: float | None) -> T:
     except TimeoutError as error:
         if isinstance(error, IslandError):
             raise
-        raise TimedOut("no result in time; the call goes on") from None
+        raise timed_out("no result in time; the call goes on") from None
 
 
 def ask(call: StandardCall[Any, Any], *arguments: Any) -> Steps[Any]:

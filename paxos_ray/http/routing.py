@@ -2,19 +2,20 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
+from os import PathLike
 from typing import Any
 from uuid import UUID
 
 from fastapi import APIRouter, params
 
 from paxos_ray import Actors, Duration, InvalidArgument
+from paxos_ray.embedding.named_groups import NamedGroup, kinds_of_methods
 from paxos_ray.http.builder import KEY_TYPES, Builder, FindGroup
 from paxos_ray.http.finding import Finder
 from paxos_ray.http.operations import ERRORS
 from paxos_ray.http.routes import Route
 from paxos_ray.http.runs import Runs
 from paxos_ray.http.signatures import Signature
-from paxos_ray.island.named_groups import NamedGroup, kinds_of_methods
 
 
 def router(
@@ -22,6 +23,7 @@ def router(
     cls: Any,
     *,
     island: str | None = None,
+    storage: str | PathLike[str] | None = None,
     secret: str | bytes | None = None,
     methods: Iterable[str],
     signals: Mapping[str, Any] | None = None,
@@ -40,7 +42,8 @@ def router(
       first request, and again after the island was restarted or restored. Meanwhile it answers 503.
       It takes a test island or an embedded one with that name, else the fixture `paxos_island`,
       else the one that `attach` returns. It never starts Ray or an island, and deploys nothing.
-    - `secret`: that of the `island`, as for `attach`.
+    - `storage`, `secret`: as for `attach`. With `storage`, the router is a client of the worker
+      that has embedded the island, and requests wait up to `timeout_s` while that is down.
     - `methods`: the names of the methods, queries and workflows to serve. The runs of other
       workflows are hidden, too.
     - `signals`: the type of each signal to serve, by its name; None if it has no value. A name may
@@ -124,7 +127,7 @@ def router(
     if signals and not workflows:
         raise InvalidArgument("signals need a workflow among the methods")
     served = {name: kinds[name] for name in signatures}
-    find_group = _finder_of(group, island, secret, served, timeout_s)
+    find_group = _finder_of(group, island, storage, secret, served, timeout_s)
 
     api = APIRouter(
         tags=[group_name],
@@ -148,15 +151,18 @@ def router(
 def _finder_of(
     group: Actors[Any] | str,
     island: str | None,
+    storage: str | PathLike[str] | None,
     secret: str | bytes | None,
     kinds: Mapping[str, str],
     timeout_s: float,
 ) -> FindGroup:
     if island is not None:
         name = group if isinstance(group, str) else group.name
-        return Finder(NamedGroup(island, name, secret), kinds, timeout_s).group
+        return Finder(NamedGroup(island, name, secret, storage), kinds, timeout_s).group
     if isinstance(group, str):
         raise InvalidArgument(f"the group {group!r} needs the name of its island, as island=")
+    if storage is not None:
+        raise InvalidArgument("storage needs island: a handle is already bound to its island")
     if secret is not None:
         raise InvalidArgument("secret needs island: the handle of a group has its secret already")
 

@@ -1,4 +1,4 @@
-"""`Island`, the public handle of an island, and `attach`, which finds a running one.
+"""`Island`, the public handle of an island.
 
 The methods that operate an island import their modules lazily. Most processes only
 call its objects, and their first call should not wait for the code of citizens and storage."""
@@ -19,7 +19,7 @@ from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control, with_grace
 from paxos_ray.island.events import read_events, tell_coordinator
 from paxos_ray.machines.operations import REGISTRY
-from paxos_ray.machines.values.checks import Duration, flag, integer, native, text
+from paxos_ray.machines.values.checks import Duration, flag, integer, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import (
@@ -27,14 +27,13 @@ from paxos_ray.wire.errors import (
     IslandShutDown,
     NotAdmitted,
     NotEnoughCitizens,
-    RayNotInitialised,
     TimedOut,
     shut_down_error,
 )
 from paxos_ray.wire.events import IslandEvent, event_now
 from paxos_ray.wire.reports import IslandReport, Progress
 from paxos_ray.wire.settings import Autoscale
-from paxos_ray.wire.signing import Credentials, credentials_of
+from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.island.recovery_plan import Prospect
@@ -59,8 +58,9 @@ class Island(IslandActors):
     """A handle of an island. `launch`, `embed` and `attach` return it.
 
     An island on Ray continues when the driver that launched it ends, and you can pass its handle to
-    tasks and actors. An embedded island ends with its program, and its handles work only there. It
-    raises `ClusterTooSmall` for `scale`, `autoscale`, `renew`, `recover` and `singleton`.
+    tasks and actors. An embedded island stops with its program, and other processes reach it with
+    `attach(name, storage=...)`. It raises `ClusterTooSmall` for `scale`, `autoscale`, `renew`,
+    `recover` and `singleton`.
 
     The handle stays with the island that had the name when the handle was made, also after a
     recovery. After that island is shut down, all calls through the handle, and through the handles
@@ -489,33 +489,6 @@ class Island(IslandActors):
         time of `time.monotonic()`; `IslandShutDown`, `RayNotInitialised`."""
         limit = Deadline(deadline - time.monotonic())
         return self._control.ask(method, limit, *arguments, attempt_s=step_s)
-
-
-def attach(name: str, *, secret: str | bytes | None = None) -> Island:
-    """Return a handle of the running island `name`: the one that this process has embedded, or
-    else the one on the connected Ray cluster.
-
-    `secret` is the one that the island was launched with, by default the environment variable
-    `PAXOS_RAY_SECRET`. A wrong secret raises `WrongSecret`. Without one, the first call to an
-    island that has a secret raises `SecretNeeded`.
-
-    Raises `UnknownIsland`, `RayNotInitialised`, `InvalidArgument`, and `TimedOut` if `secret` is
-    given and the island does not answer."""
-    name = native(name)
-    credentials = credentials_of(name, secret)
-    if (embedded := embedded_islands.get(name)) is not None:
-        return embedded(secret)
-    try:
-        return attach_on_ray(name, credentials)
-    except RayNotInitialised as error:
-        from paxos_ray.local.stand_ins import stand_in_for
-
-        if stand_in_for(name) or stand_in_for(None):
-            error.add_note(
-                "attach does not find a test island. In the test, replace it: "
-                'monkeypatch.setattr(paxos_ray, "attach", lambda *args, **options: island)'
-            )
-        raise
 
 
 def attach_on_ray(name: str, credentials: Credentials) -> Island:

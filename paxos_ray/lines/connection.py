@@ -44,6 +44,10 @@ class LineEnd(asyncio.Protocol):
         """Close the line, at once. Calls in progress raise `LineLost`."""
         self._transport.abort()
 
+    def fileno(self) -> int | None:
+        """The socket's descriptor, or None if the line is encrypted or closed."""
+        return None if self._transport.is_closing() else self._file
+
     def _send(self, number: int, kind: int, body: bytes, name: bytes = b"") -> None:
         """Send a frame, after all earlier ones."""
         head = frame_head(number, kind, body, name)

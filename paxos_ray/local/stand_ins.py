@@ -1,4 +1,4 @@
-"""The running test islands, so that a router finds one by the name that its application uses."""
+"""The running test islands, which `attach` and routers use in place of the real ones."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from contextlib import contextmanager
 
 from paxos_ray.durable.island_actors import IslandActors
 
-_running: list[tuple[str | None, IslandActors]] = []
+test_islands: list[tuple[str | None, IslandActors]] = []
 
 
 @contextmanager
 def standing_in(island: IslandActors, for_any_name: bool = False) -> Iterator[None]:
     """A context in which `stand_in_for` finds this test island."""
     entry = None if for_any_name else island.name, island
-    _running.append(entry)
+    test_islands.append(entry)
     try:
         yield
     finally:
-        _running.remove(entry)
+        test_islands.remove(entry)
 
 
 def stand_in_for(name: str | None) -> IslandActors | None:
     """The newest running test island with this name; with None, one that stands in for any."""
-    return next((island for each, island in reversed(_running.copy()) if each == name), None)
+    return next((island for each, island in reversed(test_islands.copy()) if each == name), None)

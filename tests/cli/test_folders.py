@@ -208,7 +208,7 @@ def test_work_that_needs_the_program_is_refused_without_it(owner, run, line):
         ("launch shop", Exit.USAGE, "--storage"),
         ("storage ls --storage state", Exit.USAGE, "without --address"),
         ("demo", Exit.USAGE, "leave out --address"),
-        ("http shop orders app:Order --method add", Exit.USAGE, "--embed"),
+        ("http shop orders app:Order --method add --storage x", Exit.USAGE, "--storage"),
     ],
 )
 def test_commands_for_clusters_say_what_to_do(embed, run, line, code, advice):
@@ -382,7 +382,7 @@ def test_a_dead_command_keeps_no_lock(embed, monkeypatch, changes_hands):
         if changes_hands:
             monkeypatch.setattr(command_client, "_RELOAD_S", SOON_S)
             owner.shutdown()
-        proxy._fail(paxos_ray.IslandShutDown("killed"))
+        proxy.fail(paxos_ray.IslandShutDown("killed"))
         embed(session_ms=3_600_000).lock("till").acquire(timeout_s=SOON_S)
 
 

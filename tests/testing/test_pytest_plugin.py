@@ -59,8 +59,10 @@ def test_pytest_does_not_rewrite_the_installed_package(run: str, tmp_path: Path)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_attach_says_why_it_misses_the_fixture(paxos_island, monkeypatch) -> None:
-    without_ray = mock.Mock(side_effect=paxos_ray.RayNotInitialised("call ray.init()"))
-    monkeypatch.setattr("paxos_ray.island.island.attach_on_ray", without_ray)
-    with pytest.raises(paxos_ray.RayNotInitialised, match="does not find a test island"):
-        paxos_ray.attach("any name")
+def test_attach_finds_the_fixture_unless_ray_is_connected(paxos_island, monkeypatch) -> None:
+    module = "paxos_ray.embedding.attach"
+    monkeypatch.setattr(f"{module}.attach_on_ray", mock.Mock(return_value="on Ray"))
+    monkeypatch.setattr(f"{module}.is_ray_connected", lambda: False)
+    assert paxos_ray.attach("any name") is paxos_island
+    monkeypatch.setattr(f"{module}.is_ray_connected", lambda: True)
+    assert paxos_ray.attach("any name") == "on Ray"

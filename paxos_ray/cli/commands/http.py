@@ -101,6 +101,9 @@ def http(
     The class is imported as by `deploy`. With --embed, the group runs it as it is on disk. --reload
     watches the working directory; in a large one, install watchfiles.
 
+    With a folder as --address, the server is a client of the worker that has embedded the island
+    there. It deploys nothing, and can start before the worker.
+
     Otherwise the island runs on Ray. If it is not running, it is started from --storage. If there
     is no cluster, one is started, and only then does --storage have a default: the folder
     .paxos-ray. A new group is deployed from source. An existing one keeps its code: change that
@@ -123,11 +126,14 @@ def http(
         raise CommandError("--reload needs --embed. On Ray, `deploy` changes the code", Exit.USAGE)
     if embed is not None and (storage is not None or address is not None):
         raise CommandError("--embed uses no cluster: leave out --storage and --address", Exit.USAGE)
-    folders.refuse(address, "to serve the island in a folder, pass --embed", code=Exit.USAGE)
+    if folders.is_folder(address) and storage is not None:
+        raise CommandError("a client starts no island: leave out --storage", Exit.USAGE)
     token = _take_token(listen)
     api = _Api(group, cls, method, signal or [], error or [], key_type, token, show_progress)
     with _bind(listen, port) as listener:
-        if embed is None:
+        if folders.is_folder(address):
+            _serve_as_client(name, api, address, listener)
+        elif embed is None:
             _serve_on_ray(name, api, storage, address, listener)
         elif not reload:
             _serve_embedded(name, api, embed, secret.current(), listener)
@@ -151,8 +157,9 @@ class _Api(NamedTuple):
     token: bytes | None
     show_progress: bool
 
-    def load(self, is_embedded: bool) -> tuple[Any, _MakeApp]:
-        """Import the class. Returns it, and a function that makes the application."""
+    def load(self, is_embedded: bool, folder: str | None = None) -> tuple[Any, _MakeApp]:
+        """Import the class. Returns it, and a function that makes the application. With a
+        `folder`, the application is a client of it."""
         from paxos_ray.cli.http_probes import Probes
         from paxos_ray.http import router
 
@@ -164,9 +171,10 @@ class _Api(NamedTuple):
 
         def make_app(island: paxos_ray.Island, key: bytes | None) -> ASGIApp:
             routes = router(
-                island.actors(self.group),
+                island.actors(self.group) if folder is None else self.group,
                 served,
                 island=island.name,
+                storage=folder,
                 secret=key,
                 methods=self.methods,
                 signals=signals,
@@ -175,7 +183,7 @@ class _Api(NamedTuple):
                 show_progress=self.show_progress,
             )
             app = _application(routes, self.group, self.token)
-            return Probes(app, island.name, self.group, key, is_embedded)
+            return Probes(app, island.name, self.group, key, is_embedded, folder)
 
         return served, make_app
 
@@ -193,6 +201,16 @@ def _serve_on_ray(
         app = make_app(island, secret.current())
         _announce(api.group, listener)
         _serve(app, listener)
+
+
+def _serve_as_client(name: str, api: _Api, folder: str, listener: socket.socket) -> None:
+    with folders.opened(folder) as opened:  # a mistyped address gets the usual error
+        folder = str(opened.path)
+    _, make_app = api.load(is_embedded=False, folder=folder)
+    key = secret.current()
+    app = make_app(paxos_ray.attach(name, storage=folder, secret=key), key)
+    _announce(api.group, listener)
+    _serve(app, listener)
 
 
 def _serve_embedded(

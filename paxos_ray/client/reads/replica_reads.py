@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import Waker
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
+from paxos_ray.client.outages import is_awaiting_worker, timed_out
 from paxos_ray.client.reads.read_batches import (
     BatchCall,
     Consistency,
@@ -328,7 +329,10 @@ class ReplicaReads:
             self._retry(call, call.reads)
         for batch in self._queues["eventual"].retries:
             if batch.rounds and now - batch.began > NO_QUORUM_AFTER_S:
+                if is_awaiting_worker(self._island):
+                    batch.began = now
+                    continue
                 for read in batch.reads:
                     read.response.interrupt(
-                        NoQuorum(f"no citizen of island {self._island!r} answers")
+                        timed_out(f"no citizen of island {self._island!r} answers", NoQuorum)
                     )

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextvars import Context
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any
 
 from paxos_ray.client.client import Client
@@ -29,6 +30,7 @@ from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import ended_run, reply_in, taken_run
 from paxos_ray.durable.calling.shares import Shares
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
+from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.deployment_fields import About, source_of
 from paxos_ray.durable.data.protocol import (
     NO_RESULT,
@@ -123,10 +125,16 @@ class ActorCaller:
         delays only the first. A host knows its own application, and never asks."""
         if self.about or self._source_fields or self._client.is_in_host or current_context.get():
             return
+        query = query_of(self._name, Store.deployment, ["source", "fingerprint"])
+        if self._client.is_folder_client:  # its worker is routinely down, so it does not guess
+            if isinstance(waiter, Blocking):
+                self._source_fields = read_from_worker(self._client, query)
+            else:
+                self._source_fields = await waiter.ask(query, inf)
+            return
         read = self._source_read
         try:
             if read is None:
-                query = query_of(self._name, Store.deployment, ["source", "fingerprint"])
                 self._source_deadline = Deadline(SOURCE_TIMEOUT_S)
                 read = self._source_read = await waiter.read(query, SOURCE_TIMEOUT_S)
             self._source_fields = await waiter.result(read, self._source_deadline.left_s())

@@ -8,6 +8,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.calling.waiters import Waiter
+from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.deployment_fields import About
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.handles.recipients import Recipient
@@ -56,6 +57,8 @@ def about_query(name: str) -> Query[About]:
 def read_about(client: Client, name: str) -> About:
     """Read the description from the island. It blocks."""
     with outside_workflow():  # the answer changes nothing that a replay compares
+        if client.is_folder_client:
+            return read_from_worker(client, about_query(name))
         return call_store(client, about_query(name), TIMEOUT_S)
 
 

@@ -16,13 +16,14 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import References
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.large_values import Loan, lend_arguments
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Query, level_of
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
+from paxos_ray.wire.errors import UpgradeNeeded
 
 T = TypeVar("T")
 
@@ -169,4 +170,4 @@ async def _within(work: Awaitable[T], limit_s: float | None, consequence: str) -
     except TimeoutError:
         if not limit.expired():
             raise
-    raise TimedOut(f"no result within {limit_s:g} s; {consequence}")
+    raise timed_out(f"no result within {limit_s:g} s; {consequence}")

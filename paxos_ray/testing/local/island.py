@@ -231,6 +231,8 @@ def island(
     replayed, and fails with `NotDeterministic` if the replay could differ. Raises
     `InvalidArgument`.
 
+    Until it is shut down, `paxos_ray.attach` and HTTP routers use it for the island `name`.
+
     After a reload or a kill, a run is itself a replay, so the check can miss a difference in its
     output or result. Test each workflow without these, too.
 

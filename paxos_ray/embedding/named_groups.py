@@ -8,10 +8,12 @@ from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
-from paxos_ray.island.island import attach, embedded_islands
+from paxos_ray.embedding.attach import attach
+from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for
 from paxos_ray.machines.classes.decorators import is_query, is_workflow
 from paxos_ray.machines.values.checks import text
+from paxos_ray.storage.paths import PathName, local_path
 from paxos_ray.wire.errors import UnknownIsland
 from paxos_ray.wire.signing import credentials_of
 
@@ -37,11 +39,14 @@ class _Found(NamedTuple):
 class NamedGroup:
     """The group `name` of whichever island has the name `island`. Raises `InvalidArgument`."""
 
-    def __init__(self, island: str, name: str, secret: str | bytes | None) -> None:
+    def __init__(
+        self, island: str, name: str, secret: str | bytes | None, storage: PathName | None = None
+    ) -> None:
         self.island = text("the name of an island", island)
         self.name = text("the name of actors", name)
         credentials_of(self.island, secret)
         self._secret = secret
+        self._storage = None if storage is None else local_path(storage, "storage").absolute()
         self._found: _Found | None = None
 
     def current(self) -> Actors[Any] | None:
@@ -55,14 +60,19 @@ class NamedGroup:
         """Ask the test island that stands in, or else the one that `attach` returns. This neither
         imports nor starts Ray. Raises the errors of `attach` and of `Island.actors`."""
         own_island = self._own_island()
-        if own_island is None and not is_ray_connected():
+        if own_island is None and self._storage is None and not is_ray_connected():
             raise UnknownIsland(
                 f"this process has no embedded island or test island named {self.island!r}, and "
-                "is not connected to a Ray cluster: call embed, testing.island or ray.init"
+                "is not connected to a Ray cluster: call embed, testing.island or ray.init, or "
+                "pass the folder of its worker as storage="
             )
         is_for_tests = isinstance(own_island, IslandActors)
-        island: Any = own_island if is_for_tests else attach(self.island, secret=self._secret)
+        island: Any = own_island
+        if not is_for_tests:
+            island = attach(self.island, storage=self._storage, secret=self._secret)
         group: Actors[Any] = island.actors(self.name)
+        if self._storage is not None:
+            group.methods()  # waits for the worker here, so that no request blocks its event loop
         self._found = _Found(group, own_island)
         return group
 

@@ -1,0 +1,35 @@
+"""Reads what a folder's client must know about a group before it can encode a call.
+
+Elsewhere, `Island.actors` has already read that. A client's handles can exist before the worker
+runs, so their first call may have to wait for it."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.outages import is_awaiting_worker, timed_out
+from paxos_ray.client.response import Response
+from paxos_ray.machines.actors.calls import Query
+from paxos_ray.wire.errors import NoQuorum, TimedOut
+
+T = TypeVar("T")
+
+_MIN_WAIT_S = 0.05
+_MAX_LOOP_BLOCK_S = 1.0
+
+
+def read_from_worker(client: Client, query: Query[T], limit_s: float | None = None) -> T:
+    """Return the result of a query. `limit_s` applies only while no worker is running."""
+    message = "the call was not sent"
+    if limit_s is None and in_event_loop():
+        limit_s = _MAX_LOOP_BLOCK_S
+        message += " (in a coroutine, `submit` and `start_async` wait for the worker)"
+    response: Response[T] = client.read(query)
+    while True:
+        try:
+            return response.result(None if limit_s is None else max(limit_s, _MIN_WAIT_S))
+        except TimedOut as error:
+            if isinstance(error, NoQuorum) or response.error or is_awaiting_worker(client.island):
+                raise timed_out(message, type(error)) from None

@@ -1,0 +1,73 @@
+"""`attach`, which finds an island in a folder, in this process or on Ray."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.durable.runtime.ray_parent import is_ray_connected
+from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
+from paxos_ray.local.stand_ins import stand_in_for
+from paxos_ray.machines.values.checks import Duration, native
+from paxos_ray.released_names import keep_names
+from paxos_ray.storage.paths import PathName
+from paxos_ray.wire.errors import RayNotInitialised
+from paxos_ray.wire.signing import credentials_of
+
+
+def attach(
+    name: str,
+    *,
+    storage: PathName | None = None,
+    secret: str | bytes | None = None,
+    timeout_s: Duration | None = None,
+) -> Island:
+    """Return a handle of an existing island. This is cheap enough to call for each request.
+
+    With `storage`, this process becomes a client of the worker that calls `embed` with that folder.
+    The client connects at its first call, so `attach` and `actors(name)` succeed even before the
+    worker starts. Its handles survive forks and restarts of the worker. It cannot deploy actors or
+    stop the worker. While a test island with this name or the `paxos_island` fixture exists, its
+    calls go there instead.
+
+    Without `storage`, this returns the island that this process has embedded, or else the one on
+    the connected Ray cluster. If Ray is not connected, it returns the test island.
+
+    Args:
+        name: The island's name.
+        storage: The folder that the worker passes to `embed`. Defaults to None, for Ray.
+        secret: The island's secret. Defaults to the environment variable `PAXOS_RAY_SECRET`. If it
+            is missing, the first call raises `SecretNeeded`.
+        timeout_s: How long the worker may be down, in seconds, before calls stop waiting and raise
+            `NoQuorum`, a kind of `TimedOut`. As after any timeout, they may still take effect. By
+            default, each call waits until its own timeout. Ignored without `storage`.
+
+    Raises:
+        UnknownIsland: The Ray cluster has no island with this name.
+        RayNotInitialised: There is no `storage`, and Ray is not connected.
+        WrongSecret: The secret is wrong. With `storage`, the first call raises this instead.
+        TimedOut: `secret` is given, and the island on Ray does not respond.
+        InvalidArgument: An argument is invalid, or gevent has patched a client of a folder.
+    """
+    name = native(name)
+    credentials = credentials_of(name, secret)
+    limit_s = limit_of(timeout_s)
+    if storage is not None:
+        from paxos_ray.embedding.clients.island import attach_to_folder
+
+        return attach_to_folder(name, storage, credentials, limit_s)
+    if (embedded := embedded_islands.get(name)) is not None:
+        return embedded(secret)
+    test_island = stand_in_for(name) or stand_in_for(None)
+    if test_island is not None and not is_ray_connected():
+        return cast("Island", test_island)
+    try:
+        return attach_on_ray(name, credentials)
+    except RayNotInitialised as error:
+        raise RayNotInitialised(
+            f"{error}. If another process has embedded the island, pass its folder instead: "
+            f"paxos_ray.attach({name!r}, storage=...)"
+        ) from None
+
+
+keep_names(__name__)

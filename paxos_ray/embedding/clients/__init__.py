@@ -1,0 +1,1 @@
+"""Lets other processes call the worker that has embedded an island."""

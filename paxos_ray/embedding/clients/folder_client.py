@@ -1,0 +1,153 @@
+"""Routes the calls of handles that `attach` returned for a folder.
+
+Applications often create these handles at import time: before the worker starts, before a web
+server forks, and before a test creates its island. So a handle contains no connection. Its
+`FolderClient` picks the real client each time it is used."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+from typing import Any, cast
+
+from paxos_ray.client import program_end
+from paxos_ray.client.client import Client
+from paxos_ray.client.home import home, home_client
+from paxos_ray.embedding.clients.worker_proxy import Target, WorkerProxy
+from paxos_ray.embedding.green_threads import reject_gevent
+from paxos_ray.island.island import embedded_islands
+from paxos_ray.local.stand_ins import stand_in_for, test_islands
+from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.paths import is_same
+from paxos_ray.wire.signing import Credentials
+
+EXIT_TIMEOUT_S = 5.0
+"""How long an exiting program waits for its pending calls."""
+
+_clients: dict[Target, FolderClient] = {}
+_proxies: dict[Target, WorkerProxy] = {}
+_inherited: list[WorkerProxy] = []  # keeps their finalizers from running in a forked child
+_lock = threading.RLock()
+
+
+class FolderClient:
+    """Acts as the `Client` of a test island, of the island that this process has embedded, or of
+    the connection to its worker."""
+
+    def __init__(self, target: Target) -> None:
+        self.island = target.name
+        self.target = target
+        self._groups: set[str] = set()
+        self._proxy: WorkerProxy | None = None
+        self._test_client: Client | None = None
+        self._embedded: tuple[object, Client | None] = None, None
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):  # introspection must not connect
+            raise AttributeError(name)
+        return getattr(self._current(), name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        own = home.get()
+        if own is not None and own.island == self.island:
+            return home_client, ()
+        return folder_client, tuple(self.target)
+
+    def add_group(self, group: str) -> None:
+        """Record that the program has a handle of this group. This does not connect."""
+        with _lock:
+            self._groups.add(group)
+            if self._proxy is not None:
+                self._proxy.add_group(group)
+
+    def is_reusable(self) -> bool:
+        """Whether `attach` can return handles with this client again."""
+        if self._test_client is not None:
+            return not self._test_client.closed
+        if self._proxy is None or self._proxy.is_orphan:
+            return True
+        self._proxy.check_new_worker()
+        return self._proxy.running
+
+    def _current(self) -> Client:
+        own = self._embedded_client() if embedded_islands else None
+        if test_islands:
+            test_island = stand_in_for(self.island) or (None if own else stand_in_for(None))
+            if test_island is not None:
+                self._test_client = test_island._client  # noqa: SLF001
+                return self._test_client
+        if own is not None:
+            return own
+        if self._test_client is not None:
+            return self._test_client  # a thread that outlives its test must not reach the folder
+        proxy = self._proxy
+        if proxy is None or proxy.is_orphan:
+            proxy = self._connect()
+        return proxy.client
+
+    def _embedded_client(self) -> Client | None:
+        registration = embedded_islands.get(self.island)
+        cached_for, client = self._embedded
+        if registration is not cached_for:
+            client = None if registration is None else _find_embedded(self.target)
+            self._embedded = registration, client
+        return None if client is None or client.closed else client
+
+    def _connect(self) -> WorkerProxy:
+        refuse_nested_call(self.island)
+        reject_gevent("attach")  # gunicorn patches its workers after --preload
+        with _lock:
+            proxy = _proxies.get(self.target)
+            if proxy is None or not proxy.running:
+                proxy = _proxies[self.target] = WorkerProxy(self.target, folder_client)
+            for group in self._groups:
+                proxy.add_group(group)
+            self._proxy = proxy
+        return proxy
+
+
+def folder_client(
+    name: str, directory: str, credentials: Credentials, timeout_s: float | None
+) -> Client:
+    """Return this process's client of a folder. Pickled handles call this function by name."""
+    target = Target(name, directory, credentials, timeout_s)
+    known = _clients.get(target)
+    if known is None or not known.is_reusable():
+        with _lock:
+            if _clients.get(target) is known:
+                _clients[target] = FolderClient(target)
+    return cast("Client", _clients[target])
+
+
+def _find_embedded(target: Target) -> Client | None:
+    """Return the worker's own client if this process is the worker. Raises `NotAdmitted`."""
+    from paxos_ray.embedding.running import live_islands  # most of a citizen's code
+
+    for running in live_islands.copy():
+        if running.has_started and is_same(str(running.ownership.directory), target.directory):
+            proof = target.credentials.sign("attach", b"")
+            running.server.credentials.introductory.verify("attach", proof)
+            return running.client
+    return None
+
+
+def _flush_all() -> None:
+    deadline = Deadline(EXIT_TIMEOUT_S)
+    for proxy in _proxies.copy().values():
+        proxy.flush(deadline)
+
+
+def _leave_to_parent() -> None:
+    global _lock
+    _lock = threading.RLock()
+    while _proxies:
+        _, proxy = _proxies.popitem()
+        _inherited.append(proxy)
+        proxy.orphan()
+
+
+program_end.hooks.append(_flush_all)
+atexit.register(program_end.begin)  # runs before the event loop's exit handler
+os.register_at_fork(after_in_child=_leave_to_parent)

@@ -1,0 +1,205 @@
+"""A client's connection to the worker that has embedded an island."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.outages import Outage, outages
+from paxos_ray.durable.calling.descriptions import about_query, note_about
+from paxos_ray.durable.calling.port import ClientPort
+from paxos_ray.embedding import owner_socket
+from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome, Request
+from paxos_ray.embedding.owner_proxy import RESPONSE_TIMEOUT_S, OwnerProxy
+from paxos_ray.embedding.owner_record import PROTOCOL, Owner
+from paxos_ray.embedding.ray_use import LinkWithRay, register_server
+from paxos_ray.lines.line import Line
+from paxos_ray.local.server import Done
+from paxos_ray.machines.level import Feature
+from paxos_ray.retry import Deadline, spawn
+from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked, StorageError
+from paxos_ray.wire.signing import Credentials
+from paxos_ray.wire.version import __version__
+
+log = logging.getLogger("paxos_ray")
+
+WARN_AFTER_S = 10.0
+"""How long the worker may be unreachable before that is logged. A restart usually takes less."""
+
+_POLL_INTERVAL_S = 0.004
+
+
+class Target(NamedTuple):
+    """The validated arguments of `attach`. `directory` is the island's own, with links resolved."""
+
+    name: str
+    directory: str
+    credentials: Credentials
+    timeout_s: float | None
+
+
+class _Link(LinkWithRay):
+    unpickle: Callable[..., Client]
+    target: Target
+
+    @override
+    def pickled(self, is_for_step: bool = False) -> tuple[Any, ...]:
+        return self.unpickle, tuple(self.target)
+
+
+class WorkerProxy(OwnerProxy):
+    """Connects in the background, and again after each restart of the worker. Pickled handles are
+    loaded by calling `unpickle` with the fields of the `target`."""
+
+    def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
+        super().__init__(target.name, Path(target.directory), target.credentials)
+        self.is_orphan = False
+        """Whether this process is a fork of the one that opened the connection."""
+        self._timeout_s = target.timeout_s
+        self._government = 0  # the one that the latest worker started with
+        self._tried_token = ""  # identifies the owner of the latest attempt to connect
+        self._groups: set[str] = set()
+        self._unannounced: deque[str] = deque()
+        link = _Link(self.name, self, self._hosts)
+        link.unpickle = unpickle
+        link.target = target
+        self.client = Client(link)
+        self.client.is_folder_client = True
+        self.client.level = Feature.NAMED_FIELDS  # every worker that accepts clients has it
+        self.clients = [self.client]
+        self._loop.call_soon_threadsafe(spawn, self._stay_connected())
+
+    def add_group(self, group: str) -> None:
+        """Have a starting worker hold back this client's calls until the group is deployed."""
+        if group not in self._groups:
+            self._unannounced.append(group)
+            self._groups.add(group)
+
+    def check_new_worker(self) -> None:
+        """If a new worker has just started, wait to learn whether it runs the same island."""
+        if self._line is None and self.credentials.root:
+            with suppress(StorageError):
+                token = self._find_owner()[0].token
+                deadline = Deadline(RESPONSE_TIMEOUT_S)
+                while self.running and token not in ("", self._tried_token):
+                    if deadline.expired:
+                        break
+                    time.sleep(_POLL_INTERVAL_S)
+
+    def flush(self, deadline: Deadline) -> None:
+        """Wait for pending calls as the program exits, and warn if any remain."""
+        while self.client.writing and self.running and not deadline.expired:
+            time.sleep(_POLL_INTERVAL_S)
+        if self.client.writing and self.running:
+            log.warning(
+                "this process is exiting with calls to island %r still pending. They may or may "
+                "not take effect: wait for their results before you exit",
+                self.name,
+            )
+
+    def orphan(self) -> None:
+        """Leave the connection to the parent process. Call this in a forked child."""
+        self.is_orphan = True
+        self.running = False
+        self._error = ProcessForked(
+            f"this object uses the parent process's connection to island {self.name!r}. Get a new "
+            f"handle from paxos_ray.attach({self.name!r}, storage={str(self.directory.parent)!r})"
+        )
+        outages.pop(self, None)
+        if self._line is not None and (file := self._line.fileno()) is not None:
+            owner_socket.leave_to_parent([file])
+        self.client.orphan(self._error)
+
+    # -- in the event loop --------------------------------------------------------------------
+
+    @override
+    def send(self, request: Request, done: Done) -> None:
+        while self._unannounced and self._line is not None and request.method != "adopt":
+            group = self._unannounced.popleft()
+            super().send(Request("await_class", (group,)), partial(self._describe, group))
+        super().send(request, done)
+
+    def _describe(self, group: str, _: None, error: Exception | None) -> None:
+        """Refresh the cached description of a group's class, which a restart may have changed."""
+
+        def store(description: Any, error: Exception | None) -> None:
+            if error is None:
+                note_about(self.client, group, description)
+
+        if error is None:
+            ClientPort(self.client, lambda: None).read(about_query(group), store)
+
+    @override
+    async def _reconnect(self) -> Line:
+        deadline = Deadline(self._timeout_s)
+        warning = Deadline(WARN_AFTER_S)
+        try:
+            while self._error is None:
+                owner, address = self._find_owner()
+                if owner.is_visitor:  # a command runs no actors
+                    address = None
+                outcome = await self._try_worker(owner, address)
+                self._tried_token = owner.token
+                if isinstance(outcome, Line):
+                    self._unannounced.extend(self._groups.difference(self._unannounced.copy()))
+                    return outcome
+                outages[self] = Outage(self.name, outcome, deadline)
+                if warning.expired:
+                    log.warning("%s", outcome)
+                    warning = Deadline(None)
+                if deadline.expired:
+                    message = f"{outcome}. The call may still take effect"
+                    self.client.interrupt(NoQuorum(message))
+                await self._wait_to_retry(address)
+            raise self._error
+        finally:
+            outages.pop(self, None)
+
+    async def _try_worker(self, owner: Owner, address: owner_socket.Address | None) -> Line | str:
+        """Return a connection, or the reason why there is none."""
+        if (line := await self._open_line(address)) is None:
+            return self._absence(owner)
+        with ExitStack() as on_failure:
+            on_failure.callback(line.close)
+            if ATTACH not in line.methods or owner.protocol != PROTOCOL:
+                return (
+                    f"{owner} runs island {self.name!r} with paxos_ray {owner.release}, which "
+                    f"cannot serve this client: restart it with {__version__}"
+                )
+            if (fields := await self._introduce(line, ATTACH)) is None:
+                return self._absence(owner)
+            self._accept(owner, ClientWelcome._make(fields))
+            on_failure.pop_all()
+        return line
+
+    def _accept(self, owner: Owner, welcome: ClientWelcome) -> None:
+        # Each start forms a new government. An older copy of the folder reuses log positions, so
+        # this client's session could by now be another client's.
+        is_rewound = owner.token != self.owner.token and welcome.government <= self._government
+        if is_rewound or self.credentials.root not in ("", welcome.root):
+            raise IslandReplaced(
+                f"island {self.name!r} in {self.directory.parent} was restored or replaced. Call "
+                "attach again to get a new handle"
+            )
+        self.credentials = self.credentials.under(welcome.root)
+        self.citizen_id = welcome.citizen_id
+        self.owner = owner
+        self._government = welcome.government
+        register_server(self.name, self)
+        self.client.fetch_limits()
+
+    def _absence(self, owner: Owner) -> str:
+        unused = "" if owner.pid else " (none has used this folder yet)"
+        return (
+            f"no worker is running island {self.name!r}{unused}: start the program that calls "
+            f"paxos_ray.embed({self.name!r}, storage={str(self.directory.parent)!r})"
+        )

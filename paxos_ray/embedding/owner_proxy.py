@@ -1,0 +1,222 @@
+"""The connection to the process that owns an embedded island, shared by commands and clients."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import time
+from abc import abstractmethod
+from collections import deque
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import set_outcome, shared_loop
+from paxos_ray.client.interfaces import ConnectionLost, ProcessLost, RemoteCall
+from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
+from paxos_ray.embedding import volume_socket
+from paxos_ray.embedding.command_calls import CALL, Request
+from paxos_ray.embedding.large_values import CitizenValueStores
+from paxos_ray.embedding.owner_record import Owner
+from paxos_ray.embedding.owner_socket import Address, open_line
+from paxos_ray.embedding.ownership import present_owner
+from paxos_ray.lines.line import Line
+from paxos_ray.local.hosts import LocalHosts
+from paxos_ray.local.processes import LocalProcesses
+from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.signing import Credentials
+
+RESPONSE_TIMEOUT_S = 2.5
+"""How long the owner may take for each step of opening a connection."""
+
+RETRY_DELAY_S = 0.05
+
+QUEUE_TIMEOUT_S = 10.0
+"""How long a request waits for a connection before it goes back to its caller. Callers retry, so
+without this limit their abandoned attempts would pile up during a long outage."""
+
+
+class _Queued(NamedTuple):
+    request: Request
+    done: Done
+    deadline: Deadline
+
+
+class OwnerProxy(IslandServer):
+    """Forwards calls to the owner of the island `name` in `directory`, and queues them while there
+    is no connection. A subclass decides how to connect."""
+
+    def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
+        super().__init__("")
+        self.hold.release()  # no hosts run here
+        self.name = name
+        self.directory = directory
+        self.credentials = credentials
+        self.value_stores = CitizenValueStores(self)
+        self.owner = Owner()
+        """The process at the other end of the latest connection."""
+        self._loop = shared_loop()
+        self._line: Line | None = None
+        self._queue: deque[_Queued] = deque()
+        self._used_groups: set[str] = set()
+        self._error: Exception | None = None
+        self._hosts = _OwnersHosts(self)
+        lazy_hosts[self._hosts] = self._note_use
+
+    @property
+    @override
+    def now_ms(self) -> int:
+        return time.time_ns() // 1_000_000
+
+    @override
+    def end(self, island: str) -> Exception | None:
+        return None if self._error is None else self._error.with_traceback(None)
+
+    @override
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        self.send(Request(method, arguments), done)
+
+    @override
+    def call(self, method: str, arguments: tuple[Any, ...]) -> RemoteCall:
+        future: Future[Any] = Future()
+
+        def done(result: Any, error: Exception | None) -> None:
+            if isinstance(error, ConnectionLost):
+                self.ask(method, arguments, done)
+            else:
+                settle(future, result, error)
+
+        self._loop.call_soon_threadsafe(self.ask, method, arguments, done)
+        return LocalCall(future)
+
+    def fail(self, error: Exception) -> None:
+        """Disconnect, and fail all current and future calls with this error."""
+
+        def end() -> None:
+            self._send_queued()
+            if self._line is not None:
+                self._line.close()
+
+        self._error = self._error or error
+        self.running = False
+        lazy_hosts.pop(self._hosts, None)
+        for client in self.clients:
+            client.close(self._error)
+        self._loop.call_soon_threadsafe(end)
+
+    def _note_use(self, group: str) -> None:
+        """Tell this owner and every later one that the group needs hosts."""
+        if group not in self._used_groups:
+            self._used_groups.add(group)
+            self._loop.call_soon_threadsafe(self.ask, "start_hosts", (group,), _ignore)
+
+    # -- in the event loop --------------------------------------------------------------------
+
+    def send(self, request: Request, done: Done) -> None:
+        """Send a request as soon as there is a connection."""
+        if self._error is not None:
+            self._loop.call_soon(done, None, self._error)
+        elif self._line is None or not self._line.methods:
+            self._queue.append(_Queued(request, done, Deadline(QUEUE_TIMEOUT_S)))
+        else:
+            self._line.call(CALL, pickle.dumps(tuple(request)), partial(_on_response, done))
+
+    @abstractmethod
+    async def _reconnect(self) -> Line:
+        """Wait for a new connection. An exception fails the proxy."""
+
+    async def _stay_connected(self, line: Line | None = None) -> None:
+        try:
+            while self._error is None:
+                self._line = line or await self._reconnect()
+                sessions = tuple(client.session.name for client in self.clients if client.session)
+                self.ask("adopt", sessions, _ignore)
+                for group in self._used_groups.copy():
+                    self.ask("start_hosts", (group,), _ignore)
+                self._send_queued()
+                if not self.running:  # it failed while connecting
+                    self._line.close()
+                await self._line.closed
+                self._line = line = None
+        except Exception as error:  # noqa: BLE001 - otherwise calls would wait forever
+            self.fail(error)
+
+    def _send_queued(self) -> None:
+        for _ in range(len(self._queue)):
+            request, done, _ = self._queue.popleft()
+            self.send(request, done)
+
+    def _find_owner(self) -> tuple[Owner, Address | None]:
+        """Read the owner's record. Raises `StorageError` if retrying cannot help."""
+        try:
+            return present_owner(self.directory)
+        except PermissionError as error:
+            why = f"it cannot be read: {error.strerror}. Run this as the user of its program"
+            raise StorageError(self.directory, why) from None
+        except NotADirectoryError:
+            raise StorageError(self.directory, "it is not a folder") from None
+        except OSError:  # for example, too many open files
+            return Owner(), None
+
+    async def _open_line(self, address: Address | None) -> Line | None:
+        """Try both sockets of the owner. Returns None if neither responds."""
+        line = None
+        if address is not None:
+            with suppress(OSError):
+                line = await open_line(address, RESPONSE_TIMEOUT_S)
+                if line is None and volume_socket.is_supported():
+                    with volume_socket.short_path(self.directory) as path:
+                        line = await open_line(address._replace(path=path), RESPONSE_TIMEOUT_S)
+        return line
+
+    async def _introduce(self, line: Line, method: str) -> Any:
+        """Prove the island's secret and return the owner's welcome, or None if it has stopped."""
+        response: asyncio.Future[bytes] = self._loop.create_future()
+        proof = self.credentials.introductory.sign(method, b"")
+        line.call(method, proof, partial(set_outcome, response))
+        with suppress(ConnectionLost, TimeoutError):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                return pickle.loads(await response)
+        return None
+
+    async def _wait_to_retry(self, address: Address | None) -> None:
+        """Pause after a failed attempt to connect. The owner may be in another container."""
+        while self._queue and self._queue[0].deadline.expired:
+            error = ProcessLost(f"the owner of island {self.name!r} is unreachable")
+            self._loop.call_soon(self._queue.popleft().done, None, error)
+        with volume_socket.requesting(self.directory, b"" if address is None else address.key):
+            await asyncio.sleep(RETRY_DELAY_S)
+
+
+def _on_response(done: Done, pickled: bytes | None, error: Exception | None) -> None:
+    done(*((None, error) if pickled is None else pickle.loads(pickled)))
+
+
+def _ignore(result: Any, error: Exception | None) -> None:
+    pass
+
+
+class _OwnersHosts(LocalHosts):
+    """The hosts in the process of the owner. This process starts none."""
+
+    def __init__(self, proxy: OwnerProxy) -> None:
+        def client() -> Client:
+            return proxy.clients[0]
+
+        super().__init__(proxy, client, LocalProcesses("", client, RETRY_DELAY_S))
+        self._proxy = proxy
+
+    @override
+    def ask(self, host: str, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        self._proxy.send(Request(method, arguments, host), done)
+
+    @override
+    def supervise(self) -> None:
+        shared_loop().call_soon_threadsafe(self._proxy.ask, "supervise", (), _ignore)

@@ -1,0 +1,75 @@
+"""The part of an embedded island's handle that is the same in its worker and its clients."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import Any, NoReturn
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.island.island import Island
+from paxos_ray.machines.values.checks import Duration
+from paxos_ray.storage.paths import PathName
+from paxos_ray.wire.errors import ClusterTooSmall
+from paxos_ray.wire.settings import Autoscale
+
+
+class SingleNodeIsland(Island):
+    """Rejects the calls that need a cluster. `storage` is the folder as the program named it."""
+
+    def __init__(self, name: str, client: Client, storage: PathName) -> None:
+        super().__init__(name, client)
+        self._storage = os.fsdecode(storage)
+
+    def _needs_cluster(self, method: str) -> NoReturn:
+        raise ClusterTooSmall(
+            f"{method} needs a Ray cluster, but island {self.name!r} is embedded in one process. "
+            "To run it on Ray with all its data, replace the call of embed by:\n"
+            f"    paxos_ray.launch({self.name!r}, storage={self._storage!r}, citizens=3)"
+        )
+
+    @override
+    def scale(
+        self,
+        citizens: int,
+        *,
+        leaving: Sequence[str] = (),
+        timeout_s: Duration = 120.0,
+        progress: bool | None = None,
+    ) -> NoReturn:
+        self._needs_cluster("scale")
+
+    @override
+    def autoscale(self, autoscale: Autoscale | None, *, timeout_s: Duration = 30.0) -> None:
+        if autoscale is not None:
+            self._needs_cluster("autoscale")
+
+    @override
+    def renew(self, *, timeout_s: Duration = 600.0, progress: bool | None = None) -> NoReturn:
+        self._needs_cluster("renew")
+
+    @override
+    def recover(
+        self,
+        *,
+        accept_loss: bool = False,
+        abandon_silent: bool = False,
+        label_selector: Mapping[str, str] | None = None,
+        timeout_s: Duration = 120.0,
+        progress: bool | None = None,
+    ) -> NoReturn:
+        self._needs_cluster("recover")
+
+    @override
+    def singleton(
+        self,
+        name: str,
+        cls: type,
+        /,
+        *args: Any,
+        ray_options: Mapping[str, Any] | None = None,
+        **kwargs: Any,
+    ) -> NoReturn:
+        self._needs_cluster("singleton")

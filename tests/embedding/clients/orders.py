@@ -1,0 +1,38 @@
+"""The classes that the worker and its clients share."""
+
+from dataclasses import dataclass
+
+import paxos_ray
+
+
+@dataclass
+class Item:
+    name: str
+
+
+class OutOfStock(Exception):
+    pass
+
+
+class Order:
+    total = 0
+
+    def add(self, count: int = 1) -> int:
+        self.total += count
+        return self.total
+
+    def reserve(self, item):
+        if item.name == "anchor":
+            raise OutOfStock(item)
+        return Item(item.name.upper())
+
+    def add_to(self, other):
+        other.add()
+        return other
+
+    @paxos_ray.workflow
+    async def place(self, value):
+        paxos_ray.context().emit("placed")
+        await paxos_ray.context().receive("paid")
+        paxos_ray.context().emit("paid")
+        return value

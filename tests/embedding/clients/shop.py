@@ -1,0 +1,45 @@
+"""An application whose worker runs in another process."""
+
+from __future__ import annotations
+
+import signal
+import textwrap
+from pathlib import Path
+
+import paxos_ray
+from tests.embedding.owners import Programs
+from tests.support.soon import SOON_S
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+class Shop(Programs):
+    """Runs the worker and the clients of the island "shop"."""
+
+    def attach(self, **options):
+        return paxos_ray.attach("shop", storage=self.folder / "state", **options)
+
+    def run(self, source):
+        """Start a program that has imported `Order`."""
+        name = f"program_{len(self._started)}.py"
+        head = f"sys.path.append({str(ROOT)!r})\nfrom {__package__}.orders import Order\n"
+        self.write(name, head + textwrap.dedent(source))
+        return self.start(name)
+
+    def finish(self, source):
+        """Run a program, which must succeed."""
+        assert self.run(source).wait(SOON_S) == 0, self.output
+
+    def start_worker(self, before_class="pass", **options):
+        self.worker = self.run(f"""
+            island = paxos_ray.embed("shop", storage="state", storage_sync=False, **{options!r})
+            {before_class}
+            island.actors("orders", Order)
+            note(os.getpid())
+            island.serve_forever()
+        """)
+        self.await_note(str(self.worker.pid))
+
+    def stop_worker(self, how=signal.SIGTERM):
+        self.worker.send_signal(how)
+        self.worker.wait(SOON_S)

@@ -1,0 +1,138 @@
+"""Clients whose worker is late, restarts or is restored."""
+
+import asyncio
+import shutil
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+import paxos_ray
+from paxos_ray.client.outages import outages
+from paxos_ray.embedding import command_server, owner_proxy
+from paxos_ray.embedding.clients import worker_proxy
+from paxos_ray.embedding.stored_folder import StoredFolder
+from tests.embedding.clients.orders import Item
+from tests.support.soon import SOON_S, until
+
+pytestmark = pytest.mark.slow
+
+NO_WORKER = "no worker is running island 'shop'"
+STOPS = pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=lambda how: how.name)
+
+
+def test_calls_wait_for_the_first_worker_to_deploy_their_group(shop):
+    orders = shop.attach().actors("orders")
+
+    async def main():
+        calls = asyncio.gather(
+            orders["ann"].place.options(run_id="a").start_async(Item("rope")),
+            orders["bob"].reserve.options(idempotency_key="b").submit(Item("rope")),
+        )
+        await asyncio.sleep(0.1)  # the calls must not block this loop
+        await asyncio.to_thread(shop.start_worker, "time.sleep(0.5)")
+        run, response = await calls
+        return run.id, await response
+
+    added = orders["cid"].add.remote()
+    assert asyncio.run(main()) == ("a", Item("ROPE"))
+    assert added.result(SOON_S) == 1
+
+
+def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
+    monkeypatch.setattr(worker_proxy, "WARN_AFTER_S", 0.0)
+    island = shop.attach()
+    orders = island.actors("orders")
+    pending = orders["ann"].add.remote()
+    until(lambda: NO_WORKER in caplog.text)
+    calls = [
+        lambda: pending.result(0.1),
+        lambda: orders["ann"].add(timeout_s=0.1),
+        lambda: orders.run("ann", "a").result(0.1),
+        lambda: asyncio.run(orders.runs_async(timeout_s=0.1)),
+        lambda: island.counter("sold").increment(timeout_s=0.1),
+        lambda: island.lock("till").acquire(timeout_s=0.1),
+        lambda: island.large_map("files").put("a", b"", timeout_s=0.1),
+        lambda: island.map("prices").watch().next(0.1),
+        lambda: island.status(timeout_s=0.1),
+    ]
+    with ThreadPoolExecutor(len(calls)) as pool:
+        for future in [pool.submit(call) for call in calls]:
+            with pytest.raises(paxos_ray.TimedOut, match=NO_WORKER):
+                future.result(SOON_S)
+    assert not list(shop.folder.iterdir())
+
+
+def test_the_timeout_of_attach_ends_calls_that_have_none(shop):
+    order = shop.attach(timeout_s=0.1).actors("orders")["ann"]
+    with pytest.raises(paxos_ray.NoQuorum, match=NO_WORKER):
+        order.place.options(run_id="a").start(1)
+    with pytest.raises(paxos_ray.NoQuorum, match="may still take effect"):
+        order.add()
+    shop.start_worker()
+    assert shop.attach(timeout_s=0.1).actors("orders")["ann"].add() == 2
+
+
+@STOPS
+def test_calls_locks_and_watches_survive_restarts(shop, how, monkeypatch):
+    monkeypatch.setattr(owner_proxy, "QUEUE_TIMEOUT_S", 0.1)
+    shop.start_worker()
+    island = shop.attach()
+    orders, prices = island.actors("orders"), island.map("prices")
+    token = island.lock("till").acquire()
+    run = orders["bob"].place.start(7)
+    with prices.watch() as watch, ThreadPoolExecutor() as pool:
+        output = pool.submit(lambda: [item.value for item in run.follow(timeout_s=SOON_S)])
+        prices.put("before", 1)
+        assert watch.next(SOON_S).key == "before"
+        responses = [orders["ann"].add.remote() for _ in range(200)]
+        shop.stop_worker(how)
+        responses += [orders["ann"].add.remote() for _ in range(200)]
+        weak_read = pool.submit(prices.get.options(consistency="eventual"), "before")
+        time.sleep(2.5)  # such a read gives up on a cluster after two seconds
+        shop.start_worker()
+        run.signal("paid")
+        prices.put("after", 1)
+        assert watch.next(SOON_S).key == "after"
+    assert paxos_ray.gather(*responses).result(SOON_S) == list(range(1, 401))
+    assert (output.result(), weak_read.result()) == (["placed", "paid"], 1)
+    island.lock("till").renew(token)
+
+
+def test_many_sessions_survive_a_command_between_two_workers(shop, monkeypatch):
+    monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", 0.0)
+    shop.start_worker()
+    clients = [shop.attach(timeout_s=1000 + number) for number in range(60)]
+    for client in clients:
+        client.counter("sold").increment()
+    shop.stop_worker(signal.SIGKILL)
+    responses = [client.counter("sold").increment.remote() for client in clients]
+    with closing(StoredFolder(str(shop.folder / "state"))) as folder:
+        assert folder.attach("shop", None).counter("sold").increment() == 61
+        shop.start_worker()
+    assert sorted(paxos_ray.gather(*responses).result(SOON_S)) == list(range(62, 122))
+
+
+@pytest.mark.parametrize("source", ["backup", "copy"])
+def test_the_next_attach_after_a_restore_works(shop, source):
+    shop.start_worker()
+    order = shop.attach().actors("orders")["ann"]
+    order.add()
+    shop.attach().backup(shop.folder / "backup")
+    shop.stop_worker()
+    shutil.copytree(shop.folder / "state", shop.folder / "copy")
+    shop.start_worker()
+    assert order.add() == 2
+    shop.stop_worker()
+    until(lambda: outages)
+    shutil.rmtree(shop.folder / "state")
+    if source == "backup":
+        shop.start_worker(from_backup="backup", hold=False)
+    else:
+        (shop.folder / "copy").rename(shop.folder / "state")
+        shop.start_worker()
+    assert shop.attach().actors("orders")["ann"].add() == 2
+    with pytest.raises(paxos_ray.IslandReplaced, match="attach again"):
+        order.add()
