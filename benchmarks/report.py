@@ -204,6 +204,8 @@ TARGETS = {
         Target("embedded.memory_over_dbos", "peak memory by then ÷ DBOS", "×", 1.5, True),
         Target("embedded.one_step_over_dbos", "a run of one step ÷ DBOS", "×", 0.9, True),
         Target("embedded.eleven_steps_over_dbos", "a run of eleven ÷ DBOS", "×", 0.7, True),
+        Target("embedded.client_over_worker", "a client's run ÷ the worker's", "×", 1.5, True),
+        Target("embedded.four_clients_over_dbos", "four clients' runs/s ÷ DBOS", "×", 1, False),
         Target("embedded.idle_percent", "an idle island, of one core", "%", 1, True),
         Target("embedded.idle_groups_percent", "with 5 groups, 1,000 sleeping runs", "%", 1, True),
         Target("embedded.start_after_stop_many_over_few", "many runs ÷ 1,000", "×", 2, True),

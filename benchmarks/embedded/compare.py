@@ -14,6 +14,7 @@ from time import perf_counter, sleep
 
 from rich.console import Console
 
+from benchmarks.embedded import clients
 from benchmarks.embedded.program import DBOS, ISLAND, Program
 from benchmarks.report import Report
 
@@ -43,6 +44,12 @@ def measure(console: Console, trials: int, idle_s: float, runs: int, filled: Pat
                 _first_results(report, folder / "first", trials)
             with report.part(console, "one run after the other"):
                 _runs(report, folder / "runs", trials)
+            with report.part(console, "four processes"):
+                rates = clients.throughputs(folder / "processes", trials)
+                _add_ratio(report, "four_clients", "over_dbos", "per_s", rates)
+        with report.part(console, "a client and its worker"):
+            times_ms = clients.latencies_ms(folder / "client", trials)
+            _add_ratio(report, "client", "over_worker", "ms", times_ms)
         if idle_s:
             with report.part(console, "idle"):
                 _idle(report, folder / "idle", idle_s)

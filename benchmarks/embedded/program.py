@@ -22,13 +22,17 @@ class Program:
     It prints a line when it has the result of a run of one step. Then it reads calls of its
     functions, one in each line, and prints a number for each. It ends with its input."""
 
-    def __init__(self, system: str, folder: Path) -> None:
+    def __init__(self, system: str, folder: Path, *options: str) -> None:
         script = Path(__file__).with_name(f"with_{system}.py")
         variables = {**os.environ, "PYTHONPATH": str(_ROOT)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)
         began = perf_counter()
         self._process = Popen(
-            [sys.executable, script, folder], stdin=PIPE, stdout=PIPE, text=True, env=variables
+            [sys.executable, script, folder, *options],
+            stdin=PIPE,
+            stdout=PIPE,
+            text=True,
+            env=variables,
         )
         self._read()
         self.start_s = perf_counter() - began

@@ -1,4 +1,4 @@
-"""A program with an embedded island in the folder that is its argument. See `Program`."""
+"""The worker of the folder in its first argument, or with `client` a client. See `Program`."""
 
 # ruff: noqa: T201 - the benchmark reads its output
 
@@ -71,8 +71,13 @@ def processor_s() -> float:
 
 
 if __name__ == "__main__":
-    island = paxos_ray.embed("benchmark", storage=sys.argv[1])
-    accounts = island.actors("accounts", Account, keep_runs_s=KEEP_RUNS_S, progress=False)
+    accounts: paxos_ray.Actors[Account]
+    if sys.argv[2:] == ["client"]:
+        island = paxos_ray.attach("benchmark", storage=sys.argv[1])
+        accounts = island.actors("accounts")
+    else:
+        island = paxos_ray.embed("benchmark", storage=sys.argv[1])
+        accounts = island.actors("accounts", Account, keep_runs_s=KEEP_RUNS_S, progress=False)
     print(run(1), flush=True)
     for line in sys.stdin:
         function, *arguments = line.split()
