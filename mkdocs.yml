@@ -73,6 +73,7 @@ nav:
   - Guides:
       - embedded.md
       - fastapi.md
+      - django.md
       - actors.md
       - collections.md
       - workflows.md

@@ -17,6 +17,7 @@ from tests.shown import EXAMPLE, ROOT
 
 MISTAKES = ["tests/editor_mistakes.py", "tests/handles/typed_values.py"]
 AGENTS = "docs/agents.md"  # the gate names it in the step that has its libraries
+DJANGO = "docs/django.md"  # its examples extend the files that Django generates
 ASSUMED = "import paxos_ray; island = paxos_ray.attach('shop')"
 SETTINGS = {
     "typeCheckingMode": "standard",
@@ -70,7 +71,9 @@ def context_members() -> str:
 
 
 def main() -> None:
-    guides = sorted({f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")} - {AGENTS})
+    guides = sorted(
+        {f"docs/{page.name}" for page in (ROOT / "docs").glob("*.md")} - {AGENTS, DJANGO}
+    )
     pages = sys.argv[1:] or [*MISTAKES, "README.md", *guides]
     with tempfile.TemporaryDirectory() as folder:
         problems = problems_in(pages, Path(folder).resolve())
