@@ -82,7 +82,7 @@ class Site(Programs):
         self.acknowledged = []
         self.errors = []
         self.killed = set()
-        self._variables = project.variables | {"DATABASE_FILE": ""}
+        self._variables = project.variables | {"DATABASE_FILE": "", "ISLAND_FOLDER": "state"}
         self._numbers = itertools.count(1)
         self._start_web()
         self._start_worker()

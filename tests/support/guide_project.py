@@ -55,7 +55,7 @@ class GuideProject:
     def run(self, commands: list[str]) -> None:
         """Each command must succeed, and print what its comment says."""
         for command in commands:
-            if command.startswith("export "):
+            if command.startswith(("export ", "unset ")):
                 self._exports += f"{command}\n"
             else:
                 succeeded, output = self._try(command)

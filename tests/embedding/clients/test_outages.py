@@ -55,7 +55,7 @@ def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
         lambda: island.counter("sold").increment(timeout_s=0.1),
         lambda: island.lock("till").acquire(timeout_s=0.1),
         lambda: island.large_map("files").put("a", b"", timeout_s=0.1),
-        lambda: island.map("prices").watch().next(0.1),
+        lambda: island.map("prices").watch(after=paxos_ray.Position(1, 1)).next(0.1),
         lambda: island.status(timeout_s=0.1),
     ]
     with ThreadPoolExecutor(len(calls)) as pool:
