@@ -204,8 +204,28 @@ def test_the_imported_code_counts_and_not_a_file_that_was_saved_since(till):
     assert till.finish_run() == ("live", 1)
 
 
+UNCHANGED_VALUES = """
+import dataclasses, logging, random, re, threading, pydantic
+
+class Settings(pydantic.BaseModel):
+    url: str = "localhost"
+
+@dataclasses.dataclass
+class Price:
+    cents: int = 0
+
+log, lock = logging.getLogger("till"), threading.Lock()
+pattern, rng = re.compile("a"), random.Random()
+settings, prices, MISSING = Settings(), {payments.Currency.EUR: Price()}, object()
+
+def values():
+    return log, lock, pattern, rng, settings, prices, MISSING
+"""
+
+
 def test_pickled_code_keeps_the_configuration_it_was_deployed_with(till, caplog):
-    assert till.result_after_edit({"orders.py": ORDERS}, source=False) == ("live", "first")
+    files = {"orders.py": orders_with(UNCHANGED_VALUES, "values() and 'first'")}
+    assert till.result_after_edit(files, source=False) == ("live", "first")
     assert not caplog.records
 
 
