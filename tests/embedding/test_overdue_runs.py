@@ -81,11 +81,9 @@ def test_a_start_warns_before_it_returns_and_the_advice_works(restart, caplog):
 
 
 CLIENT = """
-from paxos_ray.embedding.stored_folder import StoredFolder
-
 time_ns = time.time_ns
 time.time_ns = lambda: time_ns() + 3 * 86_400 * 10**9
-reports = StoredFolder("state").attach("shop", None).actors("reports")
+reports = paxos_ray.attach("shop", storage="state").actors("reports")
 reports["sales"].build.options(run_id="daily").start()
 """
 
