@@ -201,7 +201,9 @@ class ActorMethod(ObjectMethod):
 
         An id is free again when its run has expired or was deleted. If a program may repeat a start
         even later, add an `idempotency_key` and an `idempotency_ttl_ms`. For that time, a
-        repetition starts nothing, and returns the handle even if the run is gone.
+        repetition starts nothing, and returns the handle even if the run is gone. Retention counts
+        only the time during which the island runs. If downtime has kept the old run from expiring,
+        the start returns it and logs a warning.
 
         With `options(in_parents_place=True)`, a workflow or its step starts a child that shares its
         place under `max_runs`: the child begins beyond that limit, unless the parent has ended by
