@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import threading
 import time
-from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
-from typing import Any, NoReturn
+from typing import Any
 
 from typing_extensions import override
 
@@ -16,13 +14,13 @@ from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.island_actors import HostIsland
 from paxos_ray.embedding.program import finish_running_work, is_interactive
 from paxos_ray.embedding.running import RunningIsland
+from paxos_ray.embedding.single_node import SingleNodeIsland
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.machines.classes.running_method import in_replicated_method, refuse_nested_call
 from paxos_ray.machines.values.checks import Duration, flag
 from paxos_ray.storage.paths import PathName
-from paxos_ray.wire.errors import ClusterTooSmall, IslandShutDown, StorageError, TimedOut
-from paxos_ray.wire.settings import Autoscale
+from paxos_ray.wire.errors import IslandShutDown, StorageError, TimedOut
 from paxos_ray.wire.signing import credentials_of
 
 _SERVE_POLL_INTERVAL_S = 0.5
@@ -33,13 +31,12 @@ _ARCHIVE_ADVICE = (
 )
 
 
-class EmbeddedIsland(Island):
+class EmbeddedIsland(SingleNodeIsland):
     """An `Island` in this process. `storage` is its folder, as the program has named it."""
 
     def __init__(self, running: RunningIsland, storage: PathName) -> None:
-        super().__init__(running.name, running.client)
+        super().__init__(running.name, running.client, storage)
         self._running = running
-        self._storage = os.fsdecode(storage)
         self._was_interrupted = False  # in `serve_forever`
 
     @override
@@ -56,57 +53,6 @@ class EmbeddedIsland(Island):
         own = self._running.server.credentials
         credentials_of(self.name, secret).under(own.root).verify("attach", own.sign("attach", b""))
         return self
-
-    def _needs_cluster(self, method: str) -> NoReturn:
-        raise ClusterTooSmall(
-            f"{method} needs a Ray cluster, but island {self.name!r} is embedded in this process. "
-            "To run it on Ray with all its data, replace the call of embed by:\n"
-            f"    paxos_ray.launch({self.name!r}, storage={self._storage!r}, citizens=3)"
-        )
-
-    @override
-    def scale(
-        self,
-        citizens: int,
-        *,
-        leaving: Sequence[str] = (),
-        timeout_s: Duration = 120.0,
-        progress: bool | None = None,
-    ) -> NoReturn:
-        self._needs_cluster("scale")
-
-    @override
-    def autoscale(self, autoscale: Autoscale | None, *, timeout_s: Duration = 30.0) -> None:
-        if autoscale is not None:
-            self._needs_cluster("autoscale")
-
-    @override
-    def renew(self, *, timeout_s: Duration = 600.0, progress: bool | None = None) -> NoReturn:
-        self._needs_cluster("renew")
-
-    @override
-    def recover(
-        self,
-        *,
-        accept_loss: bool = False,
-        abandon_silent: bool = False,
-        label_selector: Mapping[str, str] | None = None,
-        timeout_s: Duration = 120.0,
-        progress: bool | None = None,
-    ) -> NoReturn:
-        self._needs_cluster("recover")
-
-    @override
-    def singleton(
-        self,
-        name: str,
-        cls: type,
-        /,
-        *args: Any,
-        ray_options: Mapping[str, Any] | None = None,
-        **kwargs: Any,
-    ) -> NoReturn:
-        self._needs_cluster("singleton")
 
     @override
     def serve_forever(self) -> None:

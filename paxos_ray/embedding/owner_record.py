@@ -45,7 +45,7 @@ class Owner(NamedTuple):
     sessions: tuple[Position, ...] = ()
     """The sessions of commands, which the next owner does not end."""
     grace_s: float = 0.0
-    """Its grace period, which a program that waits for its shutdown adds to its own wait."""
+    """The owner's grace period. A program that waits for the owner to stop allows for it."""
 
     def __str__(self) -> str:
         if not self.pid:

@@ -5,17 +5,21 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.response import Response
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.program_stop import ProgramStop
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
 
 if TYPE_CHECKING:
+    from paxos_ray.durable.calling.pending_calls import PendingCalls
+    from paxos_ray.durable.runtime.failure_log import FailureLog
     from paxos_ray.durable.runtime.stop_guard import StopGuard
 
 T = TypeVar("T")
@@ -48,7 +52,7 @@ class Shutdown:
         self._grace: Deadline | None = None
         self._is_waiting = False
         self._flush_left_s = FLUSH_TIMEOUT_S
-        self._pending_calls: list[Any] = []  # their responses
+        self._pending_calls: set[Response[Any]] = set()  # when the grace period started
 
     @property
     def is_active(self) -> bool:
@@ -91,7 +95,7 @@ class Shutdown:
         """Return to normal operation, because the program survived."""
         if not self.is_active:
             self._grace = None
-            self._pending_calls = []
+            self._pending_calls = set()
             self._flush_left_s = FLUSH_TIMEOUT_S
             self.state.resume()
 
@@ -104,7 +108,7 @@ class Shutdown:
         if not self.state.is_certain:  # a caller can see a failure before its host does
             self._wait_while(self._is_committing, Deadline(_COMMIT_TIMEOUT_S))
         deadline = Deadline(self._flush_left_s)
-        logs = _in_loop(lambda: list(self.state.failure_logs), default=[])
+        logs: list[FailureLog] = _in_loop(lambda: list(self.state.failure_logs), default=[])
         unlogged = sum(failures.flush(deadline) for failures in logs)
         if unlogged and self._flush_left_s:
             log.warning(
@@ -117,7 +121,8 @@ class Shutdown:
 
     def log_unfinished(self) -> None:
         """Log the work that the stop interrupts and the calls that it drops, if there are any."""
-        if losses := _in_loop(self._describe_losses, default=[]):
+        losses: list[str] = _in_loop(self._describe_losses, default=[])
+        if losses:
             log.warning(
                 "stopping island %r %s. To let work finish, %s",
                 self._client.island,
@@ -132,10 +137,14 @@ class Shutdown:
             time.sleep(_POLL_INTERVAL_S)
 
     def _is_own_caller(self, group: str, id: str) -> bool:
+        calls = self._calls_to(group)
+        return calls is not None and calls.caller_id == id
+
+    def _calls_to(self, group: str) -> PendingCalls | None:
         from paxos_ray.durable.calling.caller import ActorCaller
 
         caller = self._client.callers.get(group)
-        return isinstance(caller, ActorCaller) and caller._calls.caller_id == id  # noqa: SLF001
+        return caller._calls if isinstance(caller, ActorCaller) else None  # noqa: SLF001
 
     # -- in the event loop ----------------------------------------------------------------------
 
@@ -143,17 +152,22 @@ class Shutdown:
         """Returns whether there is work to wait for."""
         for guard in self.state.guards:
             guard.tick()
-        self._pending_calls = self._unanswered()
+        self._pending_calls = {response for response, _ in self._unanswered()}
         return self._is_running()
 
     def _has_work(self) -> bool:
         return self._is_running() or self._is_recording()
 
     def _is_running(self) -> bool:
-        while self._pending_calls and self._pending_calls[-1].done():
-            self._pending_calls.pop()
-        has_calls = bool(self._pending_calls) and self._client.writing
-        return has_calls or any(guard.count_running() for guard in self.state.guards)
+        guards = self.state.guards
+        if any(guard.count_running() for guard in guards):
+            return True
+        # A call behind an open run would wait in vain, since that run starts no more steps.
+        return any(
+            actor is None or not any(guard.has_open_run(actor) for guard in guards)
+            for response, actor in self._unanswered()
+            if response in self._pending_calls
+        )
 
     def _is_recording(self) -> bool:
         return any(guard.is_recording() for guard in self.state.guards)
@@ -161,12 +175,16 @@ class Shutdown:
     def _is_committing(self) -> bool:
         return any(guard.is_committing() for guard in self.state.guards)
 
-    def _unanswered(self) -> list[Any]:
-        """The responses of the program's pending writes, actor calls and messages."""
-        responses = list(self._client._calls.unanswered_writes())  # noqa: SLF001
-        for caller in self._client.callers.copy().values():
-            responses += caller.unanswered()
-        return responses
+    def _unanswered(self) -> Iterator[tuple[Response[Any], ActorName | None]]:
+        """The program's pending writes, messages and actor calls, the latter with their actors.
+        Actor calls made by steps and methods are left out, since those repeat them."""
+        for response in self._client._calls.unanswered_writes():  # noqa: SLF001
+            yield response, None
+        for group in self._client.callers.copy():
+            calls = self._calls_to(group)
+            for call in () if calls is None else calls.unanswered_calls():
+                if call.origin is None:
+                    yield call.response, None if call.operation else ActorName(group, call.key)
 
     def _describe_losses(self) -> list[str]:
         steps: list[str] = []
@@ -181,7 +199,7 @@ class Shutdown:
             losses.append(f"interrupted {count}, to run again on the next start ({_listed(steps)})")
         if turns:
             losses.append(f"interrupted {_count(len(turns), 'method')} ({_listed(turns)})")
-        if dropped := len(self._unanswered()):
+        if dropped := sum(1 for _ in self._unanswered()):
             losses.append(f"dropped {_count(dropped, 'unanswered call')} of this program")
         return losses
 

@@ -122,10 +122,14 @@ class Host:
         self._service.hurry(depths)
 
     async def flush(self) -> None:
-        """Export the spans that are left, before the host is killed."""
+        """Export the remaining spans and log the remaining failures, before the host is killed."""
+        from paxos_ray.client.tracing import FLUSH_TIMEOUT_S
         from paxos_ray.durable.runtime.spans import flush_spans
+        from paxos_ray.retry import Deadline
 
         await in_thread(lambda: flush_spans(interrupts=True))
+        if hasattr(self, "_service"):
+            await in_thread(self._service.failure_log.flush, Deadline(FLUSH_TIMEOUT_S))
 
     async def _start(
         self, island: str, settings: Settings, name: str, id: str

@@ -93,8 +93,8 @@ class ValueLost(IslandError, LookupError):
 class ProcessForked(IslandError, RuntimeError):
     """The process was forked after it had connected to Ray, and Ray does not work in such a child.
     Start processes with the `multiprocessing` method "spawn", or as Ray tasks, and call `attach` in
-    them. Or its parent has embedded the island, which only one process can use. The call was not
-    sent."""
+    them. Or the child inherited a handle of an embedded island: call `attach(name, storage=folder)`
+    in the child for a new one. The call was not sent."""
 
 
 class NoQuorum(TimedOut):

@@ -233,3 +233,12 @@ def test_grace_s_is_checked(embed):
     assert embed(grace_s=float("inf")) is embed(grace_s=float("inf"))
     with pytest.raises(paxos_ray.NameTaken, match="grace_s"):
         embed(grace_s=1)
+
+
+def test_a_call_behind_a_waiting_run_does_not_prolong_it(embed, threads, caplog):
+    island = embed(grace_s=LONG_GRACE_S)
+    jobs = island.actors("jobs", Job)
+    jobs["a"].listen.remote()
+    jobs["a"].add.remote()
+    threads.submit(island.shutdown).result(SOON_S)
+    assert "dropped 1 unanswered call " in caplog.text

@@ -284,3 +284,26 @@ def test_embed_raises_the_open_file_limit(programs):
     """
     programs.write("app.py", source)
     assert programs.start("app.py").wait(SOON_S) == 0, programs.output
+
+
+def test_the_next_worker_answers_a_client_call_that_failed_during_the_stop(programs):
+    source = """
+    work = use_client
+    island = paxos_ray.embed("shop", storage="state")
+    island.actors("orders", Order)
+    try:
+        serve(island)
+    finally:
+        note("closed")
+        wait_for("failed while the program is stopping", file="output")
+    """
+    worker = start_and_signal(programs, source, None)
+    programs.await_note("ready")
+    call = "paxos_ray.attach('shop', storage='state').actors('orders')['a'].handle.remote('call')"
+    client = programs.start("-c", f"import paxos_ray; {call}.result({SOON_S})")
+    programs.await_note("started call")
+    worker.send_signal(signal.SIGINT)
+    worker.wait(SOON_S)
+    programs.start("app.py", "second")
+    assert client.wait(SOON_S) == 0, programs.output
+    assert "charged call second" in programs.notes

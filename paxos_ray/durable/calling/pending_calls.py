@@ -173,8 +173,12 @@ class PendingCalls:
 
     def unanswered(self) -> Iterator[Response[Any]]:
         """The responses of all calls and messages."""
+        return (call.response for call in self.unanswered_calls())
+
+    def unanswered_calls(self) -> Iterator[Call]:
+        """All calls and messages."""
         for calls in (self._calls.unanswered(), self._posting, *self._postponed.values()):
-            yield from (call.response for call in calls)
+            yield from calls
 
     # -- the end of calls and messages --------------------------------------------------------
 

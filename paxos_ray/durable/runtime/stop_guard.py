@@ -26,7 +26,7 @@ from paxos_ray.durable.runtime.process_waits import targets_of
 from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop
 from paxos_ray.durable.workflows.journal import ERROR, Entry
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.retry import Deadline
 
 CALL_HOLD_S: Final = 5.0
@@ -171,6 +171,12 @@ class StopGuard:
                 if actor.slot.forgotten or commit <= actor.slot.committed:
                     del finished[actor]
             return bool(finished)
+
+    def has_open_run(self, name: ActorName) -> bool:
+        """Whether a run occupies that actor in this host."""
+        slot = self._host.slots.get(slot_of(name.key)) if name.group == self._group else None
+        actor = None if slot is None else slot.actors.get(name.key)
+        return actor is not None and actor.run is not None
 
     def is_committing(self) -> bool:
         """Whether the host awaits a commit, after which it may report a failure."""
