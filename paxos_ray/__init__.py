@@ -119,7 +119,7 @@ if TYPE_CHECKING:  # `lazy` imports each public name at its first use, so Ray on
     from paxos_ray.handles.shares import Share as Share
     from paxos_ray.handles.typed import UnreadableValue as UnreadableValue
     from paxos_ray.handles.watch import Watch as Watch
-    from paxos_ray.island.archive import archived as archived
+    from paxos_ray.island.archives.access import archived as archived
     from paxos_ray.island.island import Island as Island
     from paxos_ray.island.launch import launch as launch
     from paxos_ray.island.launch import restore as restore
@@ -189,8 +189,8 @@ if TYPE_CHECKING:  # `lazy` imports each public name at its first use, so Ray on
     from paxos_ray.machines.replica.log_entries import LogEntry as LogEntry
     from paxos_ray.machines.replica.log_entries import LogOperation as LogOperation
     from paxos_ray.machines.values.checks import Duration as Duration
-    from paxos_ray.storage.archive import ArchivedSpan as ArchivedSpan
-    from paxos_ray.storage.backup import Backup as Backup
+    from paxos_ray.storage.archives.layout import ArchivedSpan as ArchivedSpan
+    from paxos_ray.storage.backups.backup_file import Backup as Backup
     from paxos_ray.transport.object_refs import NestedObjectRef as NestedObjectRef
     from paxos_ray.transport.ray_calls import islands as islands
     from paxos_ray.wire.errors import CannotRecord as CannotRecord

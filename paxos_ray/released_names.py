@@ -141,6 +141,9 @@ simulation.schedule         simulation.schedules.schedule       Summary
 simulation.unknown          simulation.histories.indeterminate_calls TooManyOrders
 simulation.windows          simulation.histories.counterexample Window
 simulation.workloads        simulation.seeds                    Workload
+island.archive              island.archives.access              archived _try_on_node
+storage.archive             storage.archives.layout             ArchivedSpan
+storage.backup              storage.backups.backup_file         Backup
 storage.survey              storage.inventory                   Place=NodeDirectory StoredCitizen
 storage.survey              storage.inventory                   look=inspect_directory
 wire.story                  wire.events                         IslandEvent

@@ -9,10 +9,10 @@ from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_archiver import ValueArchiver
 from paxos_ray.citizen.value_service import ValueService
-from paxos_ray.storage.archive import LOG, archiving_citizen
-from paxos_ray.storage.archive_values import PieceSource
-from paxos_ray.storage.archive_writer import ArchiveWriter
-from paxos_ray.storage.container import Container
+from paxos_ray.storage.archives.layout import LOG, archiving_citizen
+from paxos_ray.storage.archives.values import PieceSource
+from paxos_ray.storage.archives.writer import ArchiveWriter
+from paxos_ray.storage.backups.container import Container
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.settings import CITIZEN, Settings
 from paxos_ray.wire.signing import Credentials

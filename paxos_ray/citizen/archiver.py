@@ -24,7 +24,7 @@ from paxos_ray.machines.operations import Batch, Pass, decode
 from paxos_ray.retry import Backoff
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pacer
-from paxos_ray.storage.archive_writer import ArchiveWriter
+from paxos_ray.storage.archives.writer import ArchiveWriter
 from paxos_ray.storage.copy_totals import PassingParts, WrongTotals
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyPosition
 from paxos_ray.wire.codec import seal_into

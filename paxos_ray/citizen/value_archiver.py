@@ -10,7 +10,7 @@ from datetime import datetime
 from paxos_ray.core import Entry
 from paxos_ray.machines import Malformed
 from paxos_ray.machines.operations import Batch, decode
-from paxos_ray.storage.archive_values import ArchivedValues, PieceSource
+from paxos_ray.storage.archives.values import ArchivedValues, PieceSource
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content
 
 RETRY_INTERVAL_S = 2.0

@@ -25,7 +25,7 @@ from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.slow_start import shown_if_slow
 from paxos_ray.handles.island_objects import check_quota_bytes
-from paxos_ray.island.archive import archive_of, parse_restore_options, parse_retention
+from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, seconds

@@ -11,7 +11,7 @@ from pathlib import Path
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.embedding import folder
-from paxos_ray.island.archive import check_archive, check_not_behind
+from paxos_ray.island.archives.access import check_archive, check_not_behind
 from paxos_ray.island.stored_launch import (
     EMBEDDED_NODE,
     check_secret,

@@ -20,11 +20,11 @@ from paxos_ray.citizen.snapshots.chunks import LocalContent
 from paxos_ray.core.position import Position
 from paxos_ray.embedding import folder
 from paxos_ray.embedding.opening import End, new_citizen, resume, stored
-from paxos_ray.island.archive import check_archive
-from paxos_ray.island.large_values import stored_values
-from paxos_ray.island.saved_state import restored_event, saved_state
+from paxos_ray.island.archives.access import check_archive
+from paxos_ray.island.backups.large_values import stored_values
+from paxos_ray.island.backups.saved_state import restored_event, saved_state
 from paxos_ray.island.stored_launch import for_next_launch
-from paxos_ray.storage.backup import BackupFile
+from paxos_ray.storage.backups.backup_file import BackupFile
 from paxos_ray.storage.directory import RESTORED, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import StoredCitizen, citizen_paths, is_unfinished
 from paxos_ray.storage.locations import write_bytes

@@ -38,7 +38,7 @@ from paxos_ray.wire.signing import Credentials
 if TYPE_CHECKING:
     from paxos_ray.island.recovery_plan import Prospect
     from paxos_ray.island.status import IslandStatus
-    from paxos_ray.storage.backup import Backup
+    from paxos_ray.storage.backups.backup_file import Backup
 
 log = logging.getLogger("paxos_ray")
 
@@ -341,7 +341,7 @@ class Island(IslandActors):
         file has no time limit. `progress` is as for `scale`. Raises `StorageError` if the file
         cannot be written; `TimedOut`, `UpgradeNeeded`, `IslandShutDown`, `InvalidArgument`. Warns
         with `ValuesMissing` if the island has lost values of large maps, and writes the rest."""
-        from paxos_ray.island.backup import write_backup
+        from paxos_ray.island.backups.writing import write_backup
 
         return write_backup(self._client, target, seconds_of(timeout_s), progress)
 
@@ -405,7 +405,7 @@ class Island(IslandActors):
 
         A second call does nothing, even if a new island has the name by then. Raises `TimedOut`,
         `RayNotInitialised`, `InvalidArgument`."""
-        from paxos_ray.island.archive_flush import needed_flush
+        from paxos_ray.island.archives.flush import needed_flush
         from paxos_ray.island.shutdown import kill_actors, save_all
 
         client, limit_s, archive = self._client, seconds_of(timeout_s), flag("archive", archive)

@@ -11,7 +11,7 @@ from typing import TypedDict, Unpack
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.position import Position
 from paxos_ray.handles.island_objects import check_quota_bytes
-from paxos_ray.island.archive import archive_of, parse_restore_options, parse_retention
+from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island
 from paxos_ray.island.launcher import Launcher
 from paxos_ray.island.names import check_name, directory_of

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from paxos_ray.citizen.persistence import PROOF
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.storage.archive_writer import folder_to_continue
+from paxos_ray.storage.archives.writer import folder_to_continue
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.wire.errors import NotStored, WrongSecret

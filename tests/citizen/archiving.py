@@ -15,7 +15,7 @@ from paxos_ray.machines.level import LEVEL
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
-from paxos_ray.storage.archive_search import find_restore_point
+from paxos_ray.storage.archives.search import find_restore_point
 from tests.storage.archives import check, read_log_after, writer
 
 

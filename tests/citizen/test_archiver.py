@@ -14,7 +14,7 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.citizen import archiver
-from paxos_ray.storage.archive import spans
+from paxos_ray.storage.archives.layout import spans
 from tests.citizen.archiving import Citizen, restored
 from tests.support.clocks import time_with
 from tests.support.garbage import without_gc

@@ -18,7 +18,7 @@ from paxos_ray import IslandHeld, NotStored, StorageError, TimersPending, Values
 from paxos_ray.citizen import on_ray
 from paxos_ray.citizen.snapshots import chunks, sender, stream
 from paxos_ray.embedding import slow_start
-from paxos_ray.storage import archive_writer
+from paxos_ray.storage.archives import writer as archive_writer
 from tests.island.ledgers import TINY, Ledgers, await_state_files
 from tests.support.soon import SOON_S, until
 
@@ -156,7 +156,7 @@ def test_a_failed_restore_leaves_nothing(embed, backup, tmp_path):
 
 KILLED_RESTORE = """
 import os, sys, paxos_ray
-from paxos_ray.island import large_values
+from paxos_ray.island.backups import large_values
 large_values.read_bytes = lambda *_: os._exit(9)
 paxos_ray.embed("shop", storage=sys.argv[1], from_backup=sys.argv[2])
 """

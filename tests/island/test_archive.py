@@ -17,8 +17,9 @@ import ray
 
 import paxos_ray
 from paxos_ray import InvalidArgument, StorageError, archived, launch, restore
-from paxos_ray.island import archive, checks, shutdown
-from paxos_ray.storage.archive import archiving_citizen
+from paxos_ray.island import checks, shutdown
+from paxos_ray.island.archives import access as archive
+from paxos_ray.storage.archives.layout import archiving_citizen
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import named, names
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, Settings, namespace

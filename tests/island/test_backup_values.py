@@ -14,8 +14,8 @@ from paxos_ray import StorageError, TimedOut, ValuesMissing
 from paxos_ray.citizen import value_store
 from paxos_ray.citizen.value_store import LargeValues
 from paxos_ray.client.large_values import CallDeadline, send
-from paxos_ray.island import large_values
-from paxos_ray.island.large_values import retained, save_values, stored_values
+from paxos_ray.island.backups import large_values
+from paxos_ray.island.backups.large_values import retained, save_values, stored_values
 from paxos_ray.local.server import CompletedCall
 from paxos_ray.storage.large_values import ValueFiles
 from paxos_ray.wire.large_values import Content, PackedValue

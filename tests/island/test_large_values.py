@@ -12,7 +12,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray import Island, StorageError, ValueLost, ValuesMissing
-from paxos_ray.island import backup, donors
+from paxos_ray.island.backups import donors
+from paxos_ray.island.backups import writing as backup
 from paxos_ray.wire.large_values import PackedValue
 from tests.support.damage import flip
 from tests.support.soon import SOON_S, await_status, until

@@ -11,7 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, NotStored, StorageError
 from paxos_ray.island import checks
-from paxos_ray.island.archive import archive_of
+from paxos_ray.island.archives.access import archive_of
 from paxos_ray.island.names import directory_of
 from paxos_ray.storage.inventory import NodeDirectory
 from paxos_ray.storage.locations import new_backup_url

@@ -33,7 +33,7 @@ from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.coordinator.relaying import members
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, encode_raise, encode_runs
-from paxos_ray.storage.backup import save
+from paxos_ray.storage.backups.backup_file import save
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.peer import Peer
@@ -262,8 +262,8 @@ paxos_ray.restore(name, backup, 1, storage=storage)
 @pytest.mark.parametrize(
     "moment",
     [
-        ("paxos_ray.island.saved_state", "BackupFile", "1"),
-        ("paxos_ray.island.large_values", "read_bytes", "2"),
+        ("paxos_ray.island.backups.saved_state", "BackupFile", "1"),
+        ("paxos_ray.island.backups.large_values", "read_bytes", "2"),
     ],
     ids=["state", "values"],
 )

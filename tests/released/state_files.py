@@ -23,8 +23,10 @@ from paxos_ray.island.shutdown import kill_actors, save_all
 from paxos_ray.machines import Replica
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.retry import Deadline
-from paxos_ray.storage import archive_search, backup, state_copy, state_file
-from paxos_ray.storage.backup import BackupFile
+from paxos_ray.storage import state_copy, state_file
+from paxos_ray.storage.archives import search as archive_search
+from paxos_ray.storage.backups import backup_file as backup
+from paxos_ray.storage.backups.backup_file import BackupFile
 from paxos_ray.storage.copy_totals import PassingParts
 from paxos_ray.storage.file import SUFFIX, CitizenFile
 from paxos_ray.storage.pairing import check_rows, state_path

@@ -23,7 +23,8 @@ import paxos_ray
 from paxos_ray import Island, IslandStatus
 from paxos_ray.island.shutdown import kill_actors, save_all
 from paxos_ray.retry import Deadline
-from paxos_ray.storage import archive, backup
+from paxos_ray.storage.archives import layout as archive
+from paxos_ray.storage.backups import backup_file as backup
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from tests.released import client
 from tests.released.paths import run_neutrally

@@ -14,8 +14,10 @@ from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.core.messages import Kept
 from paxos_ray.machines import ClassNeeded, Replica
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.storage import archive, archive_search, backup
-from paxos_ray.storage.backup import BackupFile
+from paxos_ray.storage.archives import layout as archive
+from paxos_ray.storage.archives import search as archive_search
+from paxos_ray.storage.backups import backup_file as backup
+from paxos_ray.storage.backups.backup_file import BackupFile
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from paxos_ray.storage.journal import DiskChange
 from tests.released.storage import HELD, HERE

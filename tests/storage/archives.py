@@ -8,10 +8,10 @@ from typing import Any
 
 from paxos_ray import Position
 from paxos_ray.core import Entry
-from paxos_ray.storage.archive_search import collected, entries_after, find_restore_point
-from paxos_ray.storage.archive_writer import ArchiveWriter
-from paxos_ray.storage.backup import BackupFile
-from paxos_ray.storage.container import Container
+from paxos_ray.storage.archives.search import collected, entries_after, find_restore_point
+from paxos_ray.storage.archives.writer import ArchiveWriter
+from paxos_ray.storage.backups.backup_file import BackupFile
+from paxos_ray.storage.backups.container import Container
 from paxos_ray.storage.locations import reading
 
 

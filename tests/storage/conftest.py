@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_ray.storage import archive_writer
+from paxos_ray.storage.archives import writer as archive_writer
 from tests.storage.archives import Clock
 from tests.support.extras import require
 from tests.support.s3 import s3_server

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from paxos_ray import Position, StorageError
-from paxos_ray.storage import archive, archive_writer
-from paxos_ray.storage.archive import spans
-from paxos_ray.storage.archive_search import find_restore_point
-from paxos_ray.storage.archive_writer import ArchiveWriter
+from paxos_ray.storage.archives import layout as archive
+from paxos_ray.storage.archives import writer as archive_writer
+from paxos_ray.storage.archives.layout import spans
+from paxos_ray.storage.archives.search import find_restore_point
+from paxos_ray.storage.archives.writer import ArchiveWriter
 from tests.storage.archives import Clock, begun, entries, restored, state, writer
 
 

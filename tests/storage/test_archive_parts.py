@@ -15,10 +15,11 @@ from paxos_ray import Position, StorageError
 from paxos_ray.citizen import archiver
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_batch, encode_pass
-from paxos_ray.storage import archive, archive_writer
-from paxos_ray.storage.archive import spans
-from paxos_ray.storage.archive_search import find_restore_point
-from paxos_ray.storage.archive_writer import ArchiveWriter
+from paxos_ray.storage.archives import layout as archive
+from paxos_ray.storage.archives import writer as archive_writer
+from paxos_ray.storage.archives.layout import spans
+from paxos_ray.storage.archives.search import find_restore_point
+from paxos_ray.storage.archives.writer import ArchiveWriter
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from tests.citizen import archiving
 from tests.storage.archives import (

@@ -13,8 +13,9 @@ import pytest
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
-from paxos_ray.storage import archive, archive_writer
-from paxos_ray.storage.archive import (
+from paxos_ray.storage.archives import layout as archive
+from paxos_ray.storage.archives import writer as archive_writer
+from paxos_ray.storage.archives.layout import (
     archiving_citizen,
     by_span,
     files,
@@ -23,10 +24,10 @@ from paxos_ray.storage.archive import (
     spans,
     states,
 )
-from paxos_ray.storage.archive_values import ArchivedValues, values_in
-from paxos_ray.storage.archive_writer import ArchiveWriter, folder_to_continue
-from paxos_ray.storage.backup import BackupFile
-from paxos_ray.storage.container import Container
+from paxos_ray.storage.archives.values import ArchivedValues, values_in
+from paxos_ray.storage.archives.writer import ArchiveWriter, folder_to_continue
+from paxos_ray.storage.backups.backup_file import BackupFile
+from paxos_ray.storage.backups.container import Container
 from paxos_ray.storage.locations import check_atomic_writes, names_in, read_bytes, write_bytes
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.large_values import Content, digest_of

@@ -10,7 +10,7 @@ from zipfile import ZipFile
 import pytest
 
 from paxos_ray import InvalidArgument, Position, StorageError
-from paxos_ray.storage.backup import Backup, BackupFile, save
+from paxos_ray.storage.backups.backup_file import Backup, BackupFile, save
 from paxos_ray.storage.locations import new_backup_url, reading, url_of, writing
 
 STATE = [b"one" * 1000, memoryview(b"two"), os.urandom(5000)]

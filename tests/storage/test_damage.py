@@ -18,7 +18,7 @@ from paxos_ray.core import Entry, Position
 from paxos_ray.core.messages import Denied, Register
 from paxos_ray.core.position import Ballot
 from paxos_ray.storage.applied import AppliedRecord, record_path
-from paxos_ray.storage.backup import BackupFile, save
+from paxos_ray.storage.backups.backup_file import BackupFile, save
 from paxos_ray.storage.database import connect
 from paxos_ray.storage.event_file import EventFile
 from paxos_ray.storage.file import SUFFIX, CitizenFile, FileOwner

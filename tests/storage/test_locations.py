@@ -13,7 +13,7 @@ import pytest
 from paxos_ray import CannotRecord, InvalidArgument, StorageError
 from paxos_ray.core.position import Position
 from paxos_ray.simulation import RecordFile
-from paxos_ray.storage.backup import save
+from paxos_ray.storage.backups.backup_file import save
 from paxos_ray.storage.locations import (
     make_directory,
     new_backup_url,

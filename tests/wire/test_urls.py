@@ -11,7 +11,7 @@ import pytest
 from fsspec.implementations.memory import MemoryFileSystem
 
 from paxos_ray import ArchiveStatus, InvalidArgument, StorageError, ValuesMissing, archived
-from paxos_ray.island.large_values import stored_values
+from paxos_ray.island.backups.large_values import stored_values
 from paxos_ray.storage.locations import check_atomic_writes, write_bytes
 from paxos_ray.storage.paths import local_path, url_of
 from paxos_ray.wire.large_values import Content

@@ -25,7 +25,7 @@ from paxos_ray.client.large_values import (
 )
 from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import referenced_values
-from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
+from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line

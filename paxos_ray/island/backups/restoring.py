@@ -23,13 +23,13 @@ from paxos_ray.coordinator.membership.stored_files import (
     run_on_nodes,
 )
 from paxos_ray.coordinator.relaying.members import Member, find
-from paxos_ray.island.large_values import (
+from paxos_ray.island.backups.large_values import (
     stored_values,
 )
+from paxos_ray.island.backups.saved_state import SavedState
+from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, list_unused_files
-from paxos_ray.island.saved_state import SavedState
-from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import is_unfinished
 from paxos_ray.transport.ray_calls import names

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls, FailuresByEntry
-from paxos_ray.storage.archive import (
+from paxos_ray.storage.archives.layout import (
     TIME_PRECISION,
     ArchiveFile,
     ArchiveFolder,

@@ -11,8 +11,9 @@ from datetime import UTC, datetime, timedelta
 from paxos_ray.client.times import read_time
 from paxos_ray.core.position import Position
 from paxos_ray.machines.values.checks import flag, native, seconds
-from paxos_ray.storage import archive
-from paxos_ray.storage.archive import ArchivedSpan
+from paxos_ray.released_names import keep_names
+from paxos_ray.storage.archives import layout as archive
+from paxos_ray.storage.archives.layout import ArchivedSpan
 from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, filesystem_of
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.locations import check_atomic_writes, delete, read_bytes, url_of, write_bytes
@@ -190,3 +191,6 @@ def _try_on_node(test: str) -> str | None:
     with contextlib.suppress(StorageError):  # an archive works without deleting, with an alarm
         delete([own_file])
     return None
+
+
+keep_names(__name__)

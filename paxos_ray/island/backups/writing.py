@@ -16,15 +16,15 @@ from paxos_ray.client.progress import display
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.handles.objects import list_objects
+from paxos_ray.island.backups.large_values import retained, save_values, warn_of_missing
+from paxos_ray.island.backups.local_donor import only_donor
+from paxos_ray.island.backups.state_copy import Donor, with_rows
 from paxos_ray.island.control import Control
 from paxos_ray.island.events import tell_coordinator
-from paxos_ray.island.large_values import retained, save_values, warn_of_missing
-from paxos_ray.island.local_donor import only_donor
-from paxos_ray.island.state_copy import Donor, with_rows
 from paxos_ray.local.link import LocalLink
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.backup import KIND, Backup, save
+from paxos_ray.storage.backups.backup_file import KIND, Backup, save
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.locations import new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName
@@ -47,7 +47,7 @@ def write_backup(
     if isinstance(client.link, LocalLink):
         find_donor = only_donor
     else:
-        from paxos_ray.island import donors
+        from paxos_ray.island.backups import donors
 
         find_donor = donors.find_donor
         failures += donors.FAILURES

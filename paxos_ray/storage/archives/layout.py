@@ -36,7 +36,8 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.values.plain_pickle import loads
-from paxos_ray.storage.container import Container, ContainerKind
+from paxos_ray.released_names import keep_names
+from paxos_ray.storage.backups.container import Container, ContainerKind
 from paxos_ray.storage.locations import names_in, read_bytes
 from paxos_ray.storage.rows import entry_of
 from paxos_ray.wire.codec import unseal
@@ -308,3 +309,6 @@ def _contains(other: ArchivedSpan, span: ArchivedSpan) -> bool:
     """Whether the other span contains this one, and is longer."""
     within = other.first <= span.first and span.last <= other.last
     return within and (other.first, other.last) != (span.first, span.last)
+
+
+keep_names(__name__)

@@ -15,8 +15,8 @@ from paxos_ray.citizen.snapshots.rows import Frozen
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.core.position import Position
+from paxos_ray.island.backups.state_copy import Snapshot
 from paxos_ray.island.control import Control
-from paxos_ray.island.state_copy import Snapshot
 from paxos_ray.local.server import settle
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition, part_of

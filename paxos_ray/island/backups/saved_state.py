@@ -14,15 +14,15 @@ from typing import NamedTuple
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH, next_epoch
-from paxos_ray.island.large_values import (
+from paxos_ray.island.backups.large_values import (
     FOLDER,
 )
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
-from paxos_ray.storage.archive import LOG, folders
-from paxos_ray.storage.archive_search import collected, entries_after, find_restore_point
-from paxos_ray.storage.archive_values import values_in
-from paxos_ray.storage.backup import KIND, BackupFile
-from paxos_ray.storage.container import Container
+from paxos_ray.storage.archives.layout import LOG, folders
+from paxos_ray.storage.archives.search import collected, entries_after, find_restore_point
+from paxos_ray.storage.archives.values import values_in
+from paxos_ray.storage.backups.backup_file import KIND, BackupFile
+from paxos_ray.storage.backups.container import Container
 from paxos_ray.storage.locations import reading, url_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress

@@ -15,7 +15,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.island.recovery import ask_holdings, marker, start_coordinator
 from paxos_ray.island.recovery_plan import of_latest_island
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.archive import archiving_citizen
+from paxos_ray.storage.archives.layout import archiving_citizen
 from paxos_ray.storage.paths import is_url
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import actor_id

@@ -10,7 +10,8 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.storage.container import Container, ContainerKind, ContainerWriter
+from paxos_ray.released_names import keep_names
+from paxos_ray.storage.backups.container import Container, ContainerKind, ContainerWriter
 from paxos_ray.wire.urls import redacted_repr
 from paxos_ray.wire.version import __version__
 
@@ -113,3 +114,6 @@ class BackupFile(Container):
         self.has_rows = self.about["format"] > 1
         """Whether the content begins with the parts of a state file."""
         self.content_bytes = int(self.about["state_bytes"])
+
+
+keep_names(__name__)

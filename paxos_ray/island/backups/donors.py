@@ -16,8 +16,8 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.relaying.members import Member, look_up
 from paxos_ray.core.position import Position
+from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S, Snapshot
 from paxos_ray.island.control import RETRY_DELAY_S, Control
-from paxos_ray.island.state_copy import ANSWER_TIMEOUT_S, Snapshot
 from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition

@@ -15,7 +15,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.values.plain_pickle import dumps
-from paxos_ray.storage.archive import (
+from paxos_ray.storage.archives.layout import (
     BEGIN,
     LOG,
     LOG_KIND,
@@ -38,8 +38,8 @@ from paxos_ray.storage.archive import (
     spans_in,
     states,
 )
-from paxos_ray.storage.backup import KIND, about_state
-from paxos_ray.storage.container import ContainerKind, ContainerWriter
+from paxos_ray.storage.backups.backup_file import KIND, about_state
+from paxos_ray.storage.backups.container import ContainerKind, ContainerWriter
 from paxos_ray.storage.locations import delete, delete_drafts, write_bytes, writing
 from paxos_ray.storage.paths import is_url
 from paxos_ray.storage.rows import Row, row_of

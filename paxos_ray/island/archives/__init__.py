@@ -1,0 +1,1 @@
+"""Lists, checks and flushes an island's archive from a client."""

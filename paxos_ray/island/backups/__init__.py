@@ -1,0 +1,1 @@
+"""Takes backups of a running island and restores them."""
