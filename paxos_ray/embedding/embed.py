@@ -28,6 +28,7 @@ from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
+from paxos_ray.island.stored_launch import parse_create
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.locations import source_of
@@ -50,6 +51,7 @@ def embed(
     name: str,
     *,
     storage: PathName,
+    create: bool = True,
     limits: Limits | None = None,
     quota_bytes: int | None = None,
     session_ms: Duration = SESSION_MS,
@@ -83,6 +85,9 @@ def embed(
     machine calls `paxos_ray.attach(name, storage=folder)` to become its client.
 
     - `storage`: a folder on a local disk. The island's files are in `<storage>/<name>`.
+    - `create`: whether to create an empty island if the folder has none. With False, raises
+      `MissingFiles` instead. Use False in production, where a volume may not be mounted. It
+      cannot be combined with `from_backup`.
     - `limits`, `quota_bytes`, `session_ms`, `secret`, `storage_sync`, `archive`, `keep`: as for
       `launch`. Only the quota carries over to the next start, so pass the others each time.
     - `from_backup`, `at`, `accept_loss`: begin with the state in a backup or an archive, also one
@@ -135,6 +140,7 @@ def embed(
         island=name,
     )
     moment, accept_loss, hold = parse_restore_options(from_backup, at, accept_loss, hold)
+    create = parse_create(create, settings, from_backup)
     restore = None
     if from_backup is not None:
         from paxos_ray.embedding.restoring import Restore
@@ -148,7 +154,7 @@ def embed(
             folder.warn_of_filesystem(directory, settings.storage_sync)
             raise_file_limit()  # a thousand steps may each have a connection
             deadline = DefaultDeadline(timeout_s) if is_default_timeout else Deadline(timeout_s)
-            running = _start(settings, credentials, restore, deadline, progress, grace_s)
+            running = _start(settings, credentials, restore, deadline, progress, grace_s, create)
             stop_with_program(running)
             island = _islands[name] = EmbeddedIsland(running, storage)
             embedded_islands[name] = island._admit
@@ -213,13 +219,22 @@ def _start(
     deadline: Deadline,
     progress: bool | None,
     grace_s: float,
+    create: bool,
 ) -> RunningIsland:
     """Start the island. If its folder is refused, no lock files are added to that."""
     directory = Path(str(settings.storage))
     folder.check_before_locking(directory)
+    if not create and restore is None:
+        with folder.as_folder_error(directory):
+            if not directory.exists():  # locking would create it
+                raise folder.not_stored(settings.island, directory)
     new_locks = folder.missing_locks(directory)
     with shown_if_slow(f"start of island {settings.island!r}", progress) as report:
-        start = opening.start_citizen if restore is None else partial(restore.start_citizen, report)
+        start = (
+            partial(opening.start_citizen, create=create)
+            if restore is None
+            else partial(restore.start_citizen, report)
+        )
 
         def start_citizen(
             settings: Settings, credentials: Credentials, end: opening.End

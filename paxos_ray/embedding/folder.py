@@ -29,7 +29,7 @@ from paxos_ray.storage.inventory import (
 )
 from paxos_ray.storage.owner import OWNER, without_owner
 from paxos_ray.system import sync_to_disk
-from paxos_ray.wire.errors import NotStored, SharedDisk, StorageError
+from paxos_ray.wire.errors import MissingFiles, NotStored, SharedDisk, StorageError
 
 
 def check_before_locking(directory: Path) -> None:
@@ -95,6 +95,15 @@ def _doubt(plan: RestartPlan) -> str | None:
             "with citizens=1 and a shutdown clear this)"
         )
     return None
+
+
+def not_stored(name: str, directory: Path) -> MissingFiles:
+    """The error for a directory without an island, when creating one is forbidden."""
+    return MissingFiles(
+        f"island {name!r} has no files in {directory}, and create=False (--no-create) forbids "
+        "starting an empty one. Check the path and that its volume is mounted. If the files are "
+        "lost, restore a backup. For a first start, omit the option"
+    )
 
 
 def _moved_away(directory: Path) -> StorageError:

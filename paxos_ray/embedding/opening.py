@@ -17,6 +17,7 @@ from paxos_ray.island.stored_launch import (
     check_secret,
     for_next_launch,
     latest_options,
+    log_creation,
     warn_of_dropped_archive,
 )
 from paxos_ray.machines.classes.deployed_class import PYTHON
@@ -39,9 +40,11 @@ LONG_START_S = 0.5
 _FOUNDER = "founder"
 
 
-def start_citizen(settings: Settings, credentials: Credentials, end: End) -> Citizen:
+def start_citizen(
+    settings: Settings, credentials: Credentials, end: End, create: bool = True
+) -> Citizen:
     """Start the citizen, in a directory that this process owns. Raises `StorageError`,
-    `NotAdmitted`."""
+    `NotAdmitted`, and `MissingFiles` if there is no island and `create` is False."""
     directory = Path(str(settings.storage))
     with folder.as_folder_error(directory):
         plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
@@ -51,7 +54,10 @@ def start_citizen(settings: Settings, credentials: Credentials, end: End) -> Cit
             if time.thread_time() - began_s > LONG_START_S:
                 _save_replayed_rows(citizen)
             return citizen
+        if not create:
+            raise folder.not_stored(settings.island, directory)
         check_archive(settings, on_nodes=False)
+        log_creation(settings)
         republic = uuid.uuid4().hex
         identity = Identity(_FOUNDER, republic, republic, founder=True)
         folder.mark_founding(directory)

@@ -15,7 +15,7 @@ from paxos_ray.island.archives.access import archive_of, parse_restore_options, 
 from paxos_ray.island.island import Island
 from paxos_ray.island.launcher import Launcher
 from paxos_ray.island.names import check_name, directory_of
-from paxos_ray.island.stored_launch import for_next_launch
+from paxos_ray.island.stored_launch import for_next_launch, parse_create
 from paxos_ray.machines.pickling.applications import refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
 from paxos_ray.released_names import keep_names
@@ -53,6 +53,7 @@ def launch(
     lines: bool = True,
     ports: tuple[int, int] | None = None,
     storage: PathName | None = None,
+    create: bool = True,
     storage_sync: bool = True,
     storage_shared: bool = False,
     archive: PathName | None = None,
@@ -115,6 +116,9 @@ def launch(
       of its voters if it had fewer. That includes an island of `embed`, once its program has ended,
       if its folder is on a node. If it is only on this machine, this raises `StorageError`.
       Nodes that can hold no citizen, such as a head without CPUs, do not need the directory.
+    - `create`: whether to create an empty island if no node has its files. With False, waits up to
+      `timeout_s` for nodes that have them, then raises `MissingFiles`. Use False in production,
+      where those nodes may join late. False needs `storage`, and excludes `from_backup`.
     - `storage_sync`: with False, a write is acknowledged before it is on the disks. It then
       survives the end of all processes, but perhaps not a loss of power. Only then can `storage` be
       in memory (tmpfs).
@@ -196,6 +200,7 @@ def launch(
         restore_from=None if from_backup is None else (source_of(from_backup), moment),
         accept_loss=accept_loss,
         hold=hold,
+        may_create=parse_create(create, settings, from_backup),
         quota_bytes=check_quota_bytes(quota_bytes),
     )
     with nullcontext() if settings.storage is None else without_visitors(Path(settings.storage)):

@@ -84,13 +84,23 @@ def without_coordinator(name: str) -> NameTaken:
 
 
 def await_files(
-    name: str, settings: Settings, credentials: Credentials, shared: bool, deadline: Deadline
+    name: str,
+    settings: Settings,
+    credentials: Credentials,
+    shared: bool,
+    deadline: Deadline,
+    may_create: bool = True,
 ) -> RestartPlan | None:
-    """The plan for restarting the island; None if it has no files. While voters are missing, waits
-    for nodes that may still join. Raises `MissingFiles`, `StorageError`, `NotAdmitted`,
-    `NameTaken`."""
+    """The plan for restarting the island; None if it has no files and `may_create` is set. While
+    voters are missing, waits for nodes that may still join. Raises `MissingFiles`, `StorageError`,
+    `NotAdmitted`, `NameTaken`."""
     while True:
         plan = plan_restart(name, list_unused_files(name, settings, shared))
+        if plan is None and not may_create:
+            if deadline.expired:
+                raise no_files_error(settings)
+            time.sleep(FILES_POLL_INTERVAL_S)
+            continue
         if plan is None or plan.enough:
             check_secret(plan, credentials)
             return plan
@@ -98,6 +108,16 @@ def await_files(
         if deadline.expired or damaged.issuperset(plan.missing):
             raise _missing_files_error(name, plan)
         time.sleep(FILES_POLL_INTERVAL_S)
+
+
+def no_files_error(settings: Settings) -> MissingFiles:
+    """The error for a cluster without the island's files, when creating one is forbidden."""
+    return MissingFiles(
+        f"no node has files of island {settings.island!r} in {settings.storage}, and create=False "
+        "(--no-create) forbids starting an empty one. Check the path, and wait until the nodes "
+        "with the files have joined the cluster. If the files are lost, restore a backup. For a "
+        "first launch, omit the option"
+    )
 
 
 def _missing_files_error(name: str, plan: RestartPlan) -> MissingFiles:

@@ -2,24 +2,48 @@
 
 from __future__ import annotations
 
+import logging
 import uuid
 import warnings
 from dataclasses import replace
 
 from paxos_ray.citizen.persistence import PROOF
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.values.checks import flag
 from paxos_ray.storage.archives.writer import folder_to_continue
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
-from paxos_ray.wire.errors import NotStored, WrongSecret
+from paxos_ray.wire.errors import InvalidArgument, NotStored, WrongSecret
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
 from paxos_ray.wire.urls import redact_url
+
+log = logging.getLogger("paxos_ray")
 
 EMBEDDED_NODE = "embedded"
 """The id of the node of an embedded island."""
 
 _LAUNCH_NUMBER_DIGITS = 8  # a launch's id begins with its number; the rest is random
+
+
+def parse_create(create: bool, settings: Settings, from_backup: object) -> bool:
+    """Validate the `create` argument of `launch` and `embed`. Raises `InvalidArgument`."""
+    if flag("create", create):
+        return True
+    if settings.storage is None:
+        raise InvalidArgument(
+            "create=False (--no-create) only restarts a stored island: pass storage (--storage)"
+        )
+    if from_backup is not None:
+        raise InvalidArgument(
+            "from_backup creates a new island, which create=False forbids: pass only one of them"
+        )
+    return False
+
+
+def log_creation(settings: Settings) -> None:
+    """Log that a stored island starts empty. This is not a warning: every first start does."""
+    log.info("creating a new, empty island %r in %s", settings.island, settings.storage)
 
 
 def latest_options(plan: RestartPlan) -> tuple[Settings, TargetSize] | None:

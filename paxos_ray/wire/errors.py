@@ -128,7 +128,8 @@ class StorageError(IslandError, OSError):
 
 class MissingFiles(IslandError, RuntimeError):
     """A stored island cannot restart yet: too many of its voters have no file on the nodes of
-    this cluster. The message names them. Nothing was changed."""
+    this cluster. The message names them. With `create=False`, `launch` and `embed` also raise it
+    if they find no files at all. Nothing was changed."""
 
 
 class ClusterTooSmall(IslandError, RuntimeError):

@@ -19,6 +19,7 @@ import paxos_ray
 from paxos_ray.cli import cluster, folders, options, secret
 from paxos_ray.cli.commands.actor_lookup import Group, KeyType, OfType
 from paxos_ray.cli.commands.class_options import imported
+from paxos_ray.cli.commands.launch_options import Create
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import ClusterAddress, IslandName, storage_directory
 from paxos_ray.cli.output.render import print_line, say
@@ -95,6 +96,7 @@ def http(
         bool,
         typer.Option("--reload", help="With --embed: restart whenever a Python file changes."),
     ] = False,
+    create: Create = True,
 ) -> None:
     """Serve a class of durable actors over HTTP, until Ctrl-C.
 
@@ -134,13 +136,13 @@ def http(
         if folders.is_folder(address):
             _serve_as_client(name, api, address, listener)
         elif embed is None:
-            _serve_on_ray(name, api, storage, address, listener)
+            _serve_on_ray(name, api, storage, create, address, listener)
         elif not reload:
-            _serve_embedded(name, api, embed, secret.current(), listener)
+            _serve_embedded(name, api, embed, create, secret.current(), listener)
         else:
             from paxos_ray.cli.http_reload import serve_with_reloads
 
-            serve = partial(_serve_embedded, name, api, embed, secret.current())
+            serve = partial(_serve_embedded, name, api, embed, create, secret.current())
             serve_app = partial(_serve, shutdown_timeout_s=_EMBEDDED_SHUTDOWN_TIMEOUT_S)
             raise typer.Exit(128 + serve_with_reloads(serve, serve_app, listener, embed))
 
@@ -189,14 +191,19 @@ class _Api(NamedTuple):
 
 
 def _serve_on_ray(
-    name: str, api: _Api, storage: str | None, address: str | None, listener: socket.socket
+    name: str,
+    api: _Api,
+    storage: str | None,
+    create: bool,
+    address: str | None,
+    listener: socket.socket,
 ) -> None:
     starts_ray = not cluster.is_available(address)
     if starts_ray and storage is None:
         storage = ".paxos-ray"
     with cluster.embedded() if starts_ray else cluster.running(address):
         served, make_app = api.load(is_embedded=False)  # only now, since the module may import Ray
-        island = _island(name, storage)
+        island = _island(name, storage, create)
         _deploy_if_missing(island, api.group, served)
         app = make_app(island, secret.current())
         _announce(api.group, listener)
@@ -214,10 +221,10 @@ def _serve_as_client(name: str, api: _Api, folder: str, listener: socket.socket)
 
 
 def _serve_embedded(
-    name: str, api: _Api, folder: Path, key: bytes | None, listener: socket.socket
+    name: str, api: _Api, folder: Path, create: bool, key: bytes | None, listener: socket.socket
 ) -> None:
     served, make_app = api.load(is_embedded=True)
-    island = paxos_ray.embed(name, storage=folder, secret=key)
+    island = paxos_ray.embed(name, storage=folder, create=create, secret=key)
     try:
         island.actors(api.group, served)
         app = make_app(island, key)
@@ -266,7 +273,7 @@ def _parse_error(text: str) -> tuple[Any, int]:
     return imported(name), int(status)
 
 
-def _island(name: str, storage: str | None) -> paxos_ray.Island:
+def _island(name: str, storage: str | None, create: bool) -> paxos_ray.Island:
     if name in paxos_ray.islands():
         return secret.attach(name)
     if storage is None:  # with a default, an empty island could take the place of a stored one
@@ -277,7 +284,9 @@ def _island(name: str, storage: str | None) -> paxos_ray.Island:
     folder = os.path.abspath(os.path.expanduser(storage))
     say(f"Starting the island {name}, which is stored in {folder}.")
     with warnings.catch_warnings(record=True) as warned:
-        island = paxos_ray.launch(name, storage=folder, secret=secret.current(), get_if_exists=True)
+        island = paxos_ray.launch(
+            name, storage=folder, create=create, secret=secret.current(), get_if_exists=True
+        )
     for warning in warned:
         say(f"paxos-ray: {warning.message}", style="yellow")
     return island

@@ -13,7 +13,7 @@ import typer
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, local_clusters, secret
-from paxos_ray.cli.commands.launch_options import LaunchOptions
+from paxos_ray.cli.commands.launch_options import Create, LaunchOptions
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.option_groups import After
 from paxos_ray.cli.options import (
@@ -64,6 +64,7 @@ def launch(
         ),
         After("as_json"),
     ] = False,
+    create: Create = True,
 ) -> None:
     """Launch an island.
 
@@ -71,7 +72,8 @@ def launch(
     ended. If there is no cluster, or with --address local, the command starts one. The island then
     runs until Ctrl-C, and other commands on this machine can use it.
     """
-    arguments = options.arguments() | {"storage": storage, "get_if_exists": get_if_exists}
+    arguments = options.arguments()
+    arguments |= {"storage": storage, "get_if_exists": get_if_exists, "create": create}
     run(name, options.citizens, arguments, options.address, options.as_json)
 
 

@@ -12,6 +12,15 @@ import typer
 from paxos_ray.cli.commands.quota import QuotaOption, parse_size
 from paxos_ray.cli.options import ClusterAddress, Json, Record, Timeout
 
+Create = Annotated[
+    bool,
+    typer.Option(
+        "--create/--no-create",
+        help="Create an empty island if no stored one is found. Use --no-create in production, "
+        "where the nodes or the volume with its files may be late.",
+    ),
+]
+
 LabelSelector = Annotated[
     list[str] | None,
     typer.Option(
