@@ -215,6 +215,7 @@ def _parameter(where: str, old: Described, new: Described) -> Iterator[str]:
 BY_TIMING = {
     "reads_per_s": ("NoneType", "float"),
     "citizens[].checkpoint": ("NoneType", "str"),
+    "citizens[].sync_s": ("NoneType", "float"),  # None until the first measurement
     "survivors[].registered": ("NoneType", "str"),  # an entry is about to be committed
     "events[].pause_s": ("NoneType", "float"),  # a citizen was suspected on a busy machine
     "events[].role": ("NoneType", "str"),
