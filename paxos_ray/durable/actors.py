@@ -321,8 +321,7 @@ class Actors(Messages, Generic[T]):
 
         The id and the end are compared with each run that matches the other filters. If those are
         many, the search takes many short queries. So it does if each filter matches many runs, but
-        few runs match all. Each query may take `timeout_s`. Raises `InvalidArgument`, `TimedOut`,
-        and below feature level 18 `UpgradeNeeded` for `id`, `ended_since` and `ended_until`."""
+        few runs match all. Each query may take `timeout_s`. Raises `InvalidArgument`, `TimedOut`."""
         wanted = search.checked_filter(
             state,
             tenant=tenant,
@@ -375,7 +374,6 @@ class Actors(Messages, Generic[T]):
         before = maxsize
         if after is not None:
             before = integer("after", getattr(after, "number", after), 1)
-        await waiter.require(search.level_for(wanted))
         ask = waiter.reader(self.name, timeout_s)
         page = await search.read_page(ask, wanted, before, integer("limit", limit, 1))
         return page.runs

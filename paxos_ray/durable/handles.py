@@ -178,7 +178,7 @@ class ActorMethod(ObjectMethod):
           and starts with one `run_id`, are compared by it instead of their arguments. So these may
           have a generated id or the current time.
         - `create`: for queries only. With False, the query raises `UnknownActor` instead of
-          creating its actor. It raises `UpgradeNeeded` below feature level 18."""
+          creating its actor."""
         consistency = options.pop("consistency", None)
         if consistency is not None and check_consistency(consistency) != "linearizable":
             raise InvalidArgument(

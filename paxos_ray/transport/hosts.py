@@ -81,9 +81,6 @@ class RayHosts(RayTasks):
         """See `Hosts.now_ms`."""
         return time.time_ns() // 1_000_000
 
-    def set_variables(self, variables: Mapping[str, str]) -> None:
-        """These hosts get their variables through their `environments`."""
-
     def check_options(self, options: Mapping[str, Any]) -> None:
         """See `Hosts.check_options`."""
         try:

@@ -14,7 +14,6 @@ import paxos_ray
 from paxos_ray import testing
 from paxos_ray.client.times import read_time
 from paxos_ray.machines.actors.runs import search
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.cli.refunds import Refund, reaches
 from tests.support.soon import SOON_S, until
 
@@ -106,14 +105,6 @@ def test_a_run_that_waits_for_max_runs_is_found_as_queued(island):
     until(lambda: "max_runs" in (blocked.status().waits_for or ""))
     assert refunds.runs("queued", tenant="acme") == [blocked.status()]
     assert keys(refunds.runs(method="request")) == ["bob", "ann"]
-
-
-def test_only_filters_by_id_or_end_need_the_feature_level(agents, monkeypatch):
-    monkeypatch.setattr(Feature, "SEARCH_BY_END", LEVEL + 1)
-    assert agents.runs(method="answer") == []
-    for name in ("id", "ended_since", "ended_until"):
-        with pytest.raises(paxos_ray.UpgradeNeeded):
-            agents.runs(**{name: "2026-01-31"})
 
 
 def test_a_filter_that_cannot_be_read_is_refused(agents):
