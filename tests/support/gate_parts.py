@@ -40,6 +40,7 @@ PARTS = {
         "embedding/test_reloaders.py::test_each_child_of_a_reloader_gets_the_island[watchfiles]",
         "libraries",
     ],
+    "stores": ["stores"],
     "clusters": [
         "chaos",
         "cli/commands/test_chaos.py",
