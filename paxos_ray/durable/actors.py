@@ -321,7 +321,9 @@ class Actors(Messages, Generic[T]):
 
         The id and the end are compared with each run that matches the other filters. If those are
         many, the search takes many short queries. So it does if each filter matches many runs, but
-        few runs match all. Each query may take `timeout_s`. Raises `InvalidArgument`, `TimedOut`."""
+        few runs match all. Each query may take `timeout_s`.
+
+        Raises `InvalidArgument`, `TimedOut`."""
         wanted = search.checked_filter(
             state,
             tenant=tenant,
