@@ -31,6 +31,8 @@ class ClientWelcome(NamedTuple):
     root: str
     citizen_id: str
     government: int
+    follows_stop: bool
+    """Whether the previous worker was stopped, as opposed to crashing."""
 
 
 class Request(NamedTuple):

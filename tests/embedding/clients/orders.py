@@ -1,6 +1,9 @@
 """The classes that the worker and its clients share."""
 
+import os
+import time
 from dataclasses import dataclass
+from pathlib import Path
 
 import paxos_ray
 
@@ -25,6 +28,12 @@ class Order:
         if item.name == "anchor":
             raise OutOfStock(item)
         return Item(item.name.upper())
+
+    def wait_for(self, file):
+        Path(f"waiting-{os.getpid()}").touch()
+        while not Path(file).exists():
+            time.sleep(0.05)
+        return file
 
     def add_to(self, other):
         other.add()

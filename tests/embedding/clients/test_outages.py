@@ -101,6 +101,17 @@ def test_calls_locks_and_watches_survive_restarts(shop, how, monkeypatch):
     island.lock("till").renew(token)
 
 
+def test_orderly_stops_do_not_count_as_crashes_of_a_call(shop):
+    response = shop.attach().actors("orders")["ann"].wait_for.remote("done")
+    for _ in range(4):
+        shop.start_worker()
+        until((shop.folder / f"waiting-{shop.worker.pid}").exists)
+        shop.stop_worker()
+    (shop.folder / "done").touch()
+    shop.start_worker()
+    assert response.result(SOON_S) == "done"
+
+
 def test_many_sessions_survive_a_command_between_two_workers(shop, monkeypatch):
     monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", 0.0)
     shop.start_worker()
