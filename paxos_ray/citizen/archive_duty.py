@@ -7,12 +7,13 @@ from functools import partial
 
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.state import CitizenState
-from paxos_ray.citizen.value_archiver import ValueArchiver
+from paxos_ray.citizen.value_archiver import ValueArchiver, values_put_by
 from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.storage.archives.layout import LOG, archiving_citizen
 from paxos_ray.storage.archives.values import PieceSource
-from paxos_ray.storage.archives.writer import ArchiveWriter
+from paxos_ray.storage.archives.writer import ArchiveWriter, FileOptions
 from paxos_ray.storage.backups.container import Container
+from paxos_ray.storage.backups.encryption import Encryption
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.settings import CITIZEN, Settings
 from paxos_ray.wire.signing import Credentials
@@ -28,13 +29,21 @@ def start_archiver(state: CitizenState, large_values: ValueService) -> Archiver 
         return None
     credentials = state.credentials.under(republic)
     other_voters = partial(_other_voters, state, credentials)
+    encryption = None
+    if settings.encrypt_to:
+        encryption = Encryption(settings.encrypt_to, settings.naming_key)
+    options = FileOptions(
+        encryption, lambda: state.applied_log.replica.level, large_values.referenced, values_put_by
+    )
     archiver = Archiver(
-        _create_writer(url, settings, republic, credentials),
+        _create_writer(url, settings, republic, credentials, options),
         timedelta(seconds=settings.keep_s),
         state.lock,
         lambda: state.applied_log,
         partial(_is_on_duty, state),
-        ValueArchiver(url, large_values.referenced, large_values.store.piece, other_voters),
+        ValueArchiver(
+            url, large_values.referenced, large_values.store.piece, other_voters, encryption
+        ),
         state.state_file,
     )
     archiver.start()
@@ -51,7 +60,7 @@ def _is_on_duty(state: CitizenState) -> bool:
 
 
 def _create_writer(
-    url: str, settings: Settings, republic: str, credentials: Credentials
+    url: str, settings: Settings, republic: str, credentials: Credentials, options: FileOptions
 ) -> ArchiveWriter:
     """The writer for a citizen of this island. Its files are signed like backups."""
 
@@ -60,7 +69,9 @@ def _create_writer(
             file.fail()
 
     place = settings.launch, settings.archive_folder
-    return ArchiveWriter(url, settings.island, republic, credentials.sign, check, *place)
+    return ArchiveWriter(
+        url, settings.island, republic, credentials.sign, check, *place, options=options
+    )
 
 
 def _other_voters(state: CitizenState, credentials: Credentials) -> list[PieceSource]:

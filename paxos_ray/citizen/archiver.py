@@ -6,7 +6,6 @@ import logging
 import math
 import threading
 import time
-import uuid
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
 from datetime import UTC, datetime, timedelta
@@ -348,7 +347,7 @@ class Archiver:
             copies, position = [] if replica.is_in_file else [replica.snapshot()], replica.applied
             was_on_duty = self._is_on_duty()
         if begins_span:
-            self._top, self._span, self._has_state = position, uuid.uuid4().hex[:8], False
+            self._top, self._span, self._has_state = position, self._writer.new_span(), False
             self._log_bytes = 0
             self._values.open()
         span = self._span

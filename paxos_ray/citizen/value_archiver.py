@@ -11,6 +11,7 @@ from paxos_ray.core import Entry
 from paxos_ray.machines import Malformed
 from paxos_ray.machines.operations import Batch, decode
 from paxos_ray.storage.archives.values import ArchivedValues, PieceSource
+from paxos_ray.storage.backups.encryption import Encryption
 from paxos_ray.wire.large_values import REFERENCES_MAP, Content
 
 RETRY_INTERVAL_S = 2.0
@@ -31,7 +32,9 @@ class ValueArchiver:
         referenced: Callable[[], Collection[Content]],
         own: PieceSource,
         others: Callable[[], Sequence[PieceSource]] = tuple,
+        encryption: Encryption | None = None,
     ) -> None:
+        self._encryption = encryption
         self._url, self._referenced, self._own, self._others = url, referenced, own, others
         self._archived: ArchivedValues
         self._backlog: list[Content] = []
@@ -46,14 +49,14 @@ class ValueArchiver:
 
     def open(self) -> None:
         """Find out which of the referenced values the archive lacks."""
-        self._archived = ArchivedValues(self._url)
+        self._archived = ArchivedValues(self._url, self._encryption)
         self._backlog = [value for value in self._referenced() if not self._archived.keep(value)]
         self._lacking, self._unavailable = [], set()
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Write the values that these entries put, before the entries themselves are written."""
         for entry in entries:
-            for content in _put_by(entry):
+            for content in values_put_by(entry):
                 self._write(content)
 
     def catch_up(self, limit_s: float) -> None:
@@ -81,7 +84,7 @@ class ValueArchiver:
             self._lacking.append(content)
 
 
-def _put_by(entry: Entry) -> Iterator[Content]:
+def values_put_by(entry: Entry) -> Iterator[Content]:
     """The large values that an entry puts. Few entries do, and only those are decoded."""
     if type(entry.body) is bytes and REFERENCES_MAP.encode() in entry.body:
         with suppress(Malformed):

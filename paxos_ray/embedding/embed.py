@@ -7,6 +7,7 @@ from __future__ import annotations
 import os
 import threading
 import warnings
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -31,6 +32,12 @@ from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.island.stored_launch import parse_create
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, seconds
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.backups.encryption import (
+    KeySources,
+    PrivateKeys,
+    new_naming_key,
+    parse_recipients,
+)
 from paxos_ray.storage.locations import source_of
 from paxos_ray.storage.paths import PathName, is_same
 from paxos_ray.system import raise_file_limit
@@ -66,6 +73,8 @@ def embed(
     grace_s: Duration = 0.0,
     timeout_s: Duration = _OWNER_TIMEOUT_S,
     progress: bool | None = None,
+    encrypt_to: str | Sequence[str] | None = None,
+    decrypt_with: KeySources | None = None,
 ) -> Island:
     """Run the island `name` in this process, without a Ray cluster. It has one citizen, whose files
     are in the folder `storage`, and it goes on from those that are there.
@@ -94,6 +103,10 @@ def embed(
       of a cluster. See `restore`. The folder must have no other island. If its island was restored
       from the same backup, or the same archive with the same `at`, that goes on with all that it
       has done since. To begin again, delete the folder.
+    - `encrypt_to`: an age public key, or a list of them, to which the archive and backups are
+      encrypted. Pass it on every start. Needs the `encryption` extra.
+    - `decrypt_with`: the age private key for a restore, the path of a key file, or a list of them.
+      A key file is read only if this call restores encrypted data.
     - `hold`: whether the restored island runs no hosts, timers and messages until
       `Island.release`. By default it is held, since it would repeat the payments and mails of the
       original. A later start with False releases it, too.
@@ -138,14 +151,19 @@ def embed(
         archive=archive_of(archive),
         keep_s=parse_retention(keep, has_archive=archive is not None),
         island=name,
+        encrypt_to=parse_recipients(encrypt_to),
+        naming_key="" if encrypt_to is None else new_naming_key(),
     )
     moment, accept_loss, hold = parse_restore_options(from_backup, at, accept_loss, hold)
     create = parse_create(create, settings, from_backup)
+    keys = PrivateKeys(decrypt_with)
     restore = None
     if from_backup is not None:
         from paxos_ray.embedding.restoring import Restore
 
-        restore = Restore(source_of(from_backup), moment, hold is not False, accept_loss, secret)
+        restore = Restore(
+            source_of(from_backup), moment, hold is not False, accept_loss, secret, keys
+        )
     with _lock:
         if (island := _still_running(name, timeout_s)) is not None:
             _check_same_options(island._running, settings, grace_s)
@@ -201,6 +219,7 @@ def _check_same_options(island: RunningIsland, wanted: Settings, grace_s: float)
         "session_ms": running.session_ms == wanted.session_ms,
         "storage_sync": running.storage_sync == wanted.storage_sync,
         "archive": is_same(*map(str, archives)) if all(archives) else not any(archives),
+        "encrypt_to": running.encrypt_to == wanted.encrypt_to,
         "keep": running.keep_s == wanted.keep_s,
         "grace_s": island.shutdown.grace_s == grace_s,
     }

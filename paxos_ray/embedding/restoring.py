@@ -25,6 +25,7 @@ from paxos_ray.island.backups.large_values import stored_values
 from paxos_ray.island.backups.saved_state import restored_event, saved_state
 from paxos_ray.island.stored_launch import for_next_launch
 from paxos_ray.storage.backups.backup_file import BackupFile
+from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.directory import RESTORED, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import StoredCitizen, citizen_paths, is_unfinished
 from paxos_ray.storage.locations import write_bytes
@@ -62,6 +63,7 @@ class Restore:
     hold: bool
     accept_loss: bool
     secret: str | bytes | None = field(repr=False)
+    keys: PrivateKeys
 
     def start_citizen(
         self, report: Callable[[str], None], settings: Settings, credentials: Credentials, end: End
@@ -117,14 +119,16 @@ class Restore:
         identity = Identity(
             uuid.uuid4().hex[:8], republic, republic, founder=True, accepts_loss=self.accept_loss
         )
-        with saved_state(self.source, self.moment, self.secret, report) as saved:
+        with saved_state(self.source, self.moment, self.secret, report, keys=self.keys) as saved:
             record = json.dumps({"format": FORMAT, **self._origin(republic)._asdict()})
             write_bytes(f"{settings.storage}/{RESTORED}", record.encode())
             initial = saved.initial._replace(snapshot=[LocalContent(saved.content)], hold=self.hold)
             citizen = new_citizen(identity, settings, credentials, end, initial)
         try:
             values = citizen.large_values
-            for value in stored_values(settings.island, saved.folder, values.referenced()):
+            for value in stored_values(
+                settings.island, saved.folder, values.referenced(), self.keys
+            ):
                 report(f"large value of {value.content.size / 1e6:,.0f} MB")
                 for number, piece in enumerate(value.pieces()):
                     values.store.hold(value.content, number, piece)

@@ -311,6 +311,7 @@ class Island(IslandActors):
         *,
         timeout_s: Duration = 120.0,
         progress: bool | None = None,
+        encrypt_to: str | Sequence[str] | None = None,
     ) -> Backup:
         """Write the whole state of the island to a file, while it runs. `paxos_ray.restore`
         launches an island with it, and `embed` takes it as `from_backup`. The backup has everything
@@ -320,6 +321,9 @@ class Island(IslandActors):
         `pip install fsspec` and the package that fsspec uses for it. An existing file is replaced
         once the new one is complete. If `target` is a folder (it exists or ends with `/`), the file
         is named after the island and the time.
+
+        `encrypt_to` is an age public key or a list of them, and defaults to the island's own
+        `encrypt_to`. An encrypted backup rewrites all large values.
 
         A backup for a URL is first written to `TMPDIR`. `target` cannot be a pipe or a device. A
         citizen other than the leader supplies the state, in pieces that pass through Ray's object
@@ -343,7 +347,7 @@ class Island(IslandActors):
         with `ValuesMissing` if the island has lost values of large maps, and writes the rest."""
         from paxos_ray.island.backups.writing import write_backup
 
-        return write_backup(self._client, target, seconds_of(timeout_s), progress)
+        return write_backup(self._client, target, seconds_of(timeout_s), progress, encrypt_to)
 
     def release(self, *, timeout_s: Duration = 30.0) -> bool:
         """Start the hosts, timers and messages of an island that was restored with `hold=True`.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -20,6 +20,12 @@ from paxos_ray.machines.pickling.applications import refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.backups.encryption import (
+    KeySources,
+    PrivateKeys,
+    new_naming_key,
+    parse_recipients,
+)
 from paxos_ray.storage.locations import source_of, url_of
 from paxos_ray.storage.owner import without_visitors
 from paxos_ray.storage.paths import PathName
@@ -67,6 +73,8 @@ def launch(
     hold: bool | None = None,
     quota_bytes: int | None = None,
     label_selector: Mapping[str, str] | None = None,
+    encrypt_to: str | Sequence[str] | None = None,
+    decrypt_with: KeySources | None = None,
 ) -> Island:
     """Create the island `name` with `citizens` replicas. Return it when all of them have caught up
     and the parliament (the citizens that vote) has reached its size.
@@ -132,6 +140,10 @@ def launch(
     - `keep`: how long each moment stays in the archive, such as `timedelta(days=30)`. A bare number
       means seconds, and warns with `ShortRetention` if it is less than a day. Older moments are
       deleted every ten minutes.
+    - `encrypt_to`: an age public key, or a list of them. The archive and backups are encrypted so
+      that any one of the private keys can restore them. Needs the `encryption` extra on every node.
+    - `decrypt_with`: the age private key for `from_backup`, the path of a key file, or a list of
+      them. It never leaves this process.
     - `from_backup`: the path or the URL of a backup, or of an archive: the new island begins with
       its state. See `restore`.
     - `at`: the moment of that archive to bring back.
@@ -182,6 +194,8 @@ def launch(
         archive=archive_of(archive),
         keep_s=parse_retention(keep, has_archive=archive is not None),
         island=name,
+        encrypt_to=parse_recipients(encrypt_to),
+        naming_key="" if encrypt_to is None else new_naming_key(),
         is_num_cpus_given=num_cpus is not None,
         label_selector=checked_selector(label_selector),
     )
@@ -200,6 +214,7 @@ def launch(
         restore_from=None if from_backup is None else (source_of(from_backup), moment),
         accept_loss=accept_loss,
         hold=hold,
+        private_keys=PrivateKeys(decrypt_with),
         may_create=parse_create(create, settings, from_backup),
         quota_bytes=check_quota_bytes(quota_bytes),
     )
@@ -226,6 +241,8 @@ class LaunchOptions(TypedDict, total=False):
     storage_shared: bool
     archive: PathName | None
     keep: timedelta | float
+    encrypt_to: str | Sequence[str] | None
+    decrypt_with: KeySources | None
     timeout_s: Duration
     progress: bool | None
     get_if_exists: bool

@@ -60,6 +60,8 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     last_launch = "" if options is None else options[0].launch
     number = int(last_launch[:_LAUNCH_NUMBER_DIGITS] or 0) + 1
     launch = f"{number:0{_LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
+    if options is not None and options[0].encrypt_to == settings.encrypt_to:
+        settings = replace(settings, naming_key=options[0].naming_key)  # continues the span
     folder = None
     # An island with too few files is recovered, which gives it a new cluster id and a new folder.
     if plan is not None and plan.enough and settings.archive is not None:

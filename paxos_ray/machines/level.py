@@ -20,7 +20,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level at which every log begins. A client also assumes it until its first answer."""
 
-LEVEL: Final = 19
+LEVEL: Final = 20
 """The highest level that this release knows."""
 
 OLDEST_SERVED: Final = 18
@@ -283,6 +283,11 @@ class Feature:
     EARLY_ACTIVATIONS: Final = 19
     """The start of a run and its first activation can share a commit, and the host need not
     read an actor that the start creates."""
+
+    # -- release 0.16 --------------------------------------------------------------------------
+
+    FRAMED_BACKUPS: Final = 20
+    """Backups and archives use format 3, which is compressed with zstd and can be encrypted."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

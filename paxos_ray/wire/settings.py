@@ -169,6 +169,8 @@ class Settings:
       cluster id. None: an island with a new cluster id has a new folder.
     - `is_num_cpus_given`: whether the user has chosen `num_cpus`.
     - `label_selector`: the labels of the nodes on which the island's processes may run.
+    - `encrypt_to`: the age public keys to which the archive and backups are encrypted.
+    - `naming_key`: a random key that hides the digests of large values in an encrypted archive.
     """
 
     parliament_size: int = 5
@@ -192,6 +194,8 @@ class Settings:
     archive_folder: tuple[int, str] | None = None
     is_num_cpus_given: bool = False
     label_selector: Selector = ()
+    encrypt_to: tuple[str, ...] = ()
+    naming_key: str = field(default="", repr=False)
 
     __repr__ = redacted_repr
 

@@ -48,6 +48,6 @@ def redact_text(text: str, url: str) -> str:
 
 def redacted_repr(self: Any) -> str:
     """The `__repr__` of a dataclass that has URLs in its fields."""
-    values = {field.name: getattr(self, field.name) for field in fields(self)}
+    values = {field.name: getattr(self, field.name) for field in fields(self) if field.repr}
     shown = (f"{k}={redact_url(v) if isinstance(v, str) else v!r}" for k, v in values.items())
     return f"{type(self).__qualname__}({', '.join(shown)})"

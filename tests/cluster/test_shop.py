@@ -22,6 +22,7 @@ import pytest
 from tests.cluster import orders, work
 from tests.cluster.network import address
 from tests.cluster.nodes import DISK, HEAD, ROOT, Cluster
+from tests.support.backup_files import unpacked_members
 from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
@@ -110,8 +111,7 @@ def contents(path: Path) -> Iterator[bytes]:
             ]
         parts += (value for row in rows for value in row if isinstance(value, bytes))
     elif zipfile.is_zipfile(path):
-        with zipfile.ZipFile(path) as archive:
-            parts += map(archive.read, archive.namelist())
+        parts += unpacked_members(path)
     for part in parts:
         yield part
         for header in re.finditer(rb"\x78[\x01\x5e\x9c\xda]", part):

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import subprocess
 import sys
 import threading
 from contextlib import nullcontext
-from zipfile import ZipFile
 
 import pytest
 
@@ -20,6 +18,7 @@ from paxos_ray.citizen.snapshots import chunks, sender, stream
 from paxos_ray.embedding import slow_start
 from paxos_ray.storage.archives import writer as archive_writer
 from tests.island.ledgers import TINY, Ledgers, await_state_files
+from tests.support.backup_files import description_of
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.usefixtures("no_object_store")
@@ -50,16 +49,13 @@ def backup(embed, tmp_path):
     return url
 
 
-def format_of(backup):
-    with ZipFile(backup.url) as file:
-        return json.loads(file.read("backup.json"))["format"]
-
-
 def test_a_copy_is_held_until_it_is_released(embed, tmp_path):
     island = embed(secret=SECRET)
     island.actors("orders", Order)["ann"].place.options(run_id="1").start()
     backup = island.backup(tmp_path)
-    assert format_of(backup) == 1 and "backup" in [event.kind for event in island.events()]
+    assert not description_of(backup.url)["has_rows"] and "backup" in [
+        event.kind for event in island.events()
+    ]
     options = {"storage": tmp_path / "copy", "from_backup": backup.url}
     with pytest.raises(paxos_ray.SecretNeeded):
         embed("copy", **options)
@@ -86,7 +82,7 @@ def test_a_backup_and_an_archive_have_the_rows_of_a_state_file(embed, tmp_path):
     ledgers.add(island)
     backup = island.backup(tmp_path)
     island.shutdown()
-    assert format_of(backup) == 2
+    assert description_of(backup.url)["has_rows"]
     for number, source in enumerate([backup.url, tmp_path / "archive"]):
         embed(storage=tmp_path / str(number), from_backup=source, hold=False).shutdown()
         copy = embed(storage=tmp_path / str(number))

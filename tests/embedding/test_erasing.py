@@ -1,12 +1,12 @@
 """An erased actor is in no later backup, and can be erased again from an earlier one."""
 
 from pathlib import Path
-from zipfile import ZipFile
 
 import pytest
 
 from paxos_ray import Limits
 from tests.durable.customers import PLACES, Customer, fill, marker, places_in
+from tests.support.backup_files import unpacked_members
 from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
@@ -17,8 +17,7 @@ SMALL_CACHE = Limits(cache_bytes=20_000)  # so that there is a state file
 def places_in_backup(island, path: Path) -> set[str]:
     island.backup(path)
     values = [file for file in Path(f"{path}.values").rglob("*") if file.is_file()]
-    with ZipFile(path) as backup:
-        members = list(map(backup.read, backup.namelist()))
+    members = unpacked_members(path)
     return places_in(b"".join([*members, *map(Path.read_bytes, values)]))
 
 

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 from contextlib import closing, nullcontext
 from pathlib import Path
 from signal import SIGKILL
-from zipfile import ZipFile
 
 import pytest
 
@@ -31,6 +29,7 @@ from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import note_damage, state_path
 from tests.island.ledgers import TINY, Ledgers, await_state_files, launch_filled
 from tests.island.stored_files import await_archive, files, is_free
+from tests.support.backup_files import description_of
 from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
 
@@ -49,11 +48,6 @@ def closed_files(directory, name):
     found = files(directory, name)
     until(lambda: all(map(is_free, found)))
     return found
-
-
-def format_of(backup):
-    with ZipFile(backup) as file:
-        return json.loads(file.read("backup.json"))["format"]
 
 
 def have_one_digest(island):
@@ -80,7 +74,7 @@ def test_rows_survive_a_crash_a_join_and_a_shutdown(name, tmp_path):
 def test_a_small_state_needs_no_state_file(name, tmp_path):
     island = launch(name, 1, storage=tmp_path)
     Ledgers(island).add(island)
-    assert format_of(island.backup(tmp_path / "backup").url) == 1
+    assert not description_of(island.backup(tmp_path / "backup").url)["has_rows"]
     island.shutdown()
     assert not state_path(*closed_files(tmp_path, name)).exists()
 
@@ -92,7 +86,7 @@ def test_a_backup_has_the_rows_and_the_later_changes(name, tmp_path, is_stored):
     ledgers.add(island, entry_bytes=400_000)  # more than one part, and than Ray's store is given
     backup = island.backup(tmp_path / "backup")
     island.shutdown()
-    assert format_of(backup.url) == 2
+    assert description_of(backup.url)["has_rows"]
     storage = tmp_path / "second" if is_stored else None
     island = restore(name, backup.url, 2, storage=storage, secret=SECRET)
     assert island.large_map("models").get("a") == value
@@ -128,7 +122,7 @@ def test_an_archive_begins_with_the_rows_and_goes_on_with_the_log(name, tmp_path
     await_archive(island)
     ledgers.add(island)
     island.shutdown()
-    assert format_of(*archive.glob("*/*.begin")) == 2
+    assert description_of(*archive.glob("*/*.begin"))["has_rows"]
     restore(name, archive, 1, storage=tmp_path / "second")
     crash(name)
     ledgers.check(launch(name, 1, storage=tmp_path / "second"))

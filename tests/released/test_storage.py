@@ -99,7 +99,11 @@ def test_there_are_archives_of_every_format() -> None:
     assert found == [f"archive-{n}" for n in range(1, archive.FORMAT + 1)]
 
 
-@pytest.mark.parametrize("path", ARCHIVES, ids=lambda path: "-".join(path.parts[-2:]))
+@pytest.mark.parametrize(
+    "path",
+    [path for path in ARCHIVES if path.name in HELD],  # `test_framed.py` reads the others
+    ids=lambda path: "-".join(path.parts[-2:]),
+)
 def test_an_archive_is_read_whole(path: Path) -> None:
     moment = archive_search.find_restore_point(str(path), None)
     replica = Replica()

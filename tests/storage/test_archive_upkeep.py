@@ -10,6 +10,7 @@ from unittest import mock
 from zipfile import ZipFile
 
 import pytest
+import zstandard
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
@@ -184,7 +185,9 @@ def test_other_content_under_a_valid_description_is_refused(url):
         members = {name: original.read(name) for name in original.namelist()}
     for content in (b"a", b"b", b"c", b"d"):
         with ZipFile(file.url, "w") as forged:
-            for name, member in (members | {"state": content}).items():
+            for name, member in (
+                members | {"state.00000000.zst": zstandard.compress(content)}
+            ).items():
                 forged.writestr(name, member)
         with pytest.raises(StorageError, match="damaged"):
             restored(url)

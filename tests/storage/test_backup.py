@@ -91,9 +91,9 @@ def test_a_backup_that_cannot_be_read_is_named(tmp_path: Path, harm: str) -> Non
         why = "No such file"
     elif harm == "later":
         with ZipFile(url, "w") as file:
-            file.writestr("backup.json", json.dumps({"format": 3}))
+            file.writestr("backup.json", json.dumps({"format": 4}))
             file.writestr("proof", b"")
-        why = "has format 3, and this release reads formats up to 2"
+        why = "has format 4, and this release reads formats up to 3"
     with pytest.raises(StorageError, match=why) as caught:
         state_at(url)
     assert str(caught.value).startswith(url)

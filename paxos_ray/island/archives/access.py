@@ -13,7 +13,9 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.values.checks import flag, native, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.archives import layout as archive
+from paxos_ray.storage.archives.encrypted import check_encryption
 from paxos_ray.storage.archives.layout import ArchivedSpan
+from paxos_ray.storage.backups.encryption import load_pyrage
 from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, filesystem_of
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.locations import check_atomic_writes, delete, read_bytes, url_of, write_bytes
@@ -158,6 +160,7 @@ def check_archive(
                 f"it contains the archive of another island, {folders[-1].island!r}: continue that "
                 f"with paxos_ray.{call}{shown!r}, archive={shown!r}), or use another place",
             )
+    check_encryption(url, encrypts=bool(settings.encrypt_to))
     check_atomic_writes(url)
     test_file = f"{url}/.test-{uuid.uuid4().hex}"
     write_bytes(test_file, b"test")
@@ -165,10 +168,21 @@ def check_archive(
         if on_nodes:
             from paxos_ray.island.checks import failing_nodes
 
-            for address, reason in failing_nodes(_try_on_node, test_file, settings):
+            try_node = _try_encrypting_on_node if settings.encrypt_to else _try_on_node
+            for address, reason in failing_nodes(try_node, test_file, settings):
                 raise StorageError(url, f"the node at {address} cannot use it: {reason}")
     finally:
         delete([test_file])
+
+
+def _try_encrypting_on_node(test: str) -> str | None:
+    """`_try_on_node` for an encrypted archive. On a node whose release cannot encrypt, this
+    function does not exist, so the task fails."""
+    try:
+        load_pyrage()
+    except StorageError as error:
+        return error.why
+    return _try_on_node(test)
 
 
 def _try_on_node(test: str) -> str | None:

@@ -1,6 +1,6 @@
 """Copies large values between an island and a backup, and from the survivors of a recovery to the
 new island. A backup has them in a folder beside its file, so that later backups write only new
-ones."""
+ones. An encrypted backup cannot recognize the earlier files, so it replaces them all."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -27,9 +27,18 @@ from paxos_ray.handles import large_map
 from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.retry import Deadline
-from paxos_ray.storage.locations import delete, names_in, read_bytes, write_bytes
+from paxos_ray.storage.backups.encryption import NO_KEYS, Encryption, PrivateKeys
+from paxos_ray.storage.backups.value_files import (
+    FILE_NAME,
+    ValueIndex,
+    key_file_of,
+    read_value,
+    write_naming_key,
+    writing_value,
+)
+from paxos_ray.storage.locations import delete, names_in, write_bytes
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
-from paxos_ray.wire.large_values import Content, digest_of, format_keys, split_key
+from paxos_ray.wire.large_values import Content, format_keys, split_key
 from paxos_ray.wire.urls import redact_url
 
 if TYPE_CHECKING:
@@ -68,28 +77,37 @@ def retained(client: Client, contents: Collection[Content]) -> Iterator[None]:
 
 
 def save_values(
-    client: Client, url: str, values: Mapping[Content, Sequence[str]], report: Callable[[str], None]
+    client: Client,
+    url: str,
+    values: Mapping[Content, Sequence[str]],
+    report: Callable[[str], None],
+    encryption: Encryption | None = None,
 ) -> list[str]:
     """Write these values to the folder of the backup `url`, unless it has intact copies. Returns
     the keys of those that the island has lost, sorted.
 
     Raises `StorageError`, and `TimedOut` if a value that is not lost cannot be read."""
     folder, value_stores = url + FOLDER, client.link.value_stores
-    stored_ids = set(names_in(folder)) if values else set()
+    stored_ids = set(names_in(folder)) if values and encryption is None else set()
 
     def save(content: Content) -> bool:
         report(f"large value of {content.size / 1e6:,.0f} MB")
         if content.id in stored_ids:
-            if _read(folder, content) is not None:
+            if _read(folder, content.id, content, NO_KEYS) is not None:
                 return True
             stored_ids.remove(content.id)
             delete([folder + content.id])
         content_bytes = fetch(
             value_stores, content, CallDeadline("reading a large value", _TRANSFER_TIMEOUT_S)
         )
-        if content_bytes is not None:
+        if content_bytes is None:
+            return False
+        if encryption is None:
             write_bytes(folder + content.id, bytes(content_bytes))
-        return content_bytes is not None
+        else:
+            with writing_value(folder + encryption.value_name(content.id), encryption) as write:
+                write(bytes(content_bytes))
+        return True
 
     missing = [content for content in values if not save(content)]
     deadline = Deadline(large_map.PATIENCE_S)  # new voters may still be getting them
@@ -102,43 +120,65 @@ def save_values(
             value_stores, content, CallDeadline("a backup", None)
         ):
             raise TimedOut(f"the value of {format_keys(values[content])} could not be read")
+    if values and encryption is not None:
+        write_naming_key(folder, encryption)
     return sorted(key for content in missing for key in values[content])
 
 
+def earlier_value_files(url: str) -> list[str]:
+    """The URLs of the value files of earlier backups to `url`. A backup writes its naming key last,
+    so encrypted values without one may belong to a backup in progress and are excluded."""
+    names = set(filter(FILE_NAME.fullmatch, names_in(url + FOLDER)))
+    return [url + FOLDER + name for name in sorted(names) if (key_file_of(name) or name) in names]
+
+
 def stored_values(
-    island: str, folder: str, values: Mapping[Content, Sequence[str]]
+    island: str,
+    folder: str,
+    values: Mapping[Content, Sequence[str]],
+    private_keys: PrivateKeys = NO_KEYS,
 ) -> Iterator[Sendable]:
     """Read these values for an island that is being restored, from the folder of a backup or an
     archive. Warns with `ValuesMissing` of those that are not there. Raises `StorageError` if one is
     damaged."""
-    stored_ids = set(names_in(folder)) if values else set()
+    if not values:
+        return
+    index = ValueIndex(folder, private_keys)
     missing = sorted(
-        key for content, keys in values.items() if content.id not in stored_ids for key in keys
+        key for content, keys in values.items() if index.find(content) is None for key in keys
     )
     if missing:
         where = redact_url(folder)
         text = f"island {island!r} is restored without large values that are not in {where}"
+        if index.has_locked_values:
+            text += " or need another private key"
         warn_of_missing(text, missing, stacklevel=7)
     for content, keys in values.items():
-        if content.id not in stored_ids:
+        if (name := index.find(content)) is None:
             continue
-        value = _read(folder, content)
+        value = _read(folder, name, content, private_keys)
         if value is None:
             raise StorageError(
-                folder + content.id,
+                folder + name,
                 f"the file is damaged. It contains the value of {format_keys(keys)}: replace it by "
                 "an intact copy, or delete it to restore the island without that value",
             )
         yield value
 
 
-def spread_values(client: Client, folder: str, contents: Iterable[Content]) -> None:
+def spread_values(
+    client: Client, folder: str, contents: Collection[Content], private_keys: PrivateKeys
+) -> None:
     """Send these values from the folder to the voters of a restored island, until more than half
     of them have each. Raises `StorageError` if they have no room; `TimedOut`."""
+    if not contents:
+        return
     value_stores = client.link.value_stores
+    index = ValueIndex(folder, private_keys)
     for content in contents:
         deadline = CallDeadline("sending a large value", _TRANSFER_TIMEOUT_S)
-        value = None if is_stored(value_stores, content, deadline) else _read(folder, content)
+        name = None if is_stored(value_stores, content, deadline) else index.find(content)
+        value = None if name is None else _read(folder, name, content, private_keys)
         while value is not None and not send(value_stores, value, deadline):
             time.sleep(_RETRY_DELAY_S)
 
@@ -167,10 +207,10 @@ def warn_of_missing(text: str, keys: Sequence[str], stacklevel: int) -> None:
     warnings.warn(ValuesMissing(message, tuple(map(split_key, keys))), stacklevel=stacklevel + 1)
 
 
-def _read(folder: str, content: Content) -> _FileValue | None:
+def _read(folder: str, name: str, content: Content, keys: PrivateKeys) -> _FileValue | None:
     """A value in a backup's folder; None if its file is damaged. Raises `StorageError`."""
-    (content_bytes,) = read_bytes([folder + content.id])
-    return _FileValue(content, content_bytes) if digest_of([content_bytes]) == content.id else None
+    content_bytes = read_value(folder, name, content, keys)
+    return None if content_bytes is None else _FileValue(content, content_bytes)
 
 
 class _FileValue:

@@ -30,6 +30,7 @@ from paxos_ray.island.backups.saved_state import SavedState
 from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, list_unused_files
+from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import is_unfinished
 from paxos_ray.transport.ray_calls import names
@@ -93,7 +94,9 @@ def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[N
     run_on_nodes(mark_restore, directory, False)
 
 
-def finish(name: str, first: Member, folder: str, hold: bool | None) -> list[Content]:
+def finish(
+    name: str, first: Member, folder: str, hold: bool | None, private_keys: PrivateKeys
+) -> list[Content]:
     """Give the first citizen the large values in `folder`, and have it store its state. Returns
     the values that it got. `hold` is as for `restore`. Raises `StorageError`, `TimedOut`."""
     sent = []
@@ -103,7 +106,7 @@ def finish(name: str, first: Member, folder: str, hold: bool | None) -> list[Con
         lacking = {
             Content(*fields): own_keys for fields, own_keys in zip(contents, keys, strict=True)
         }
-        for value in stored_values(name, folder, lacking):
+        for value in stored_values(name, folder, lacking, private_keys):
             for number, piece in enumerate(value.pieces()):
                 first.keep_piece(tuple(value.content), number, piece).get()
             sent.append(value.content)

@@ -23,6 +23,7 @@ from paxos_ray.storage.archives.search import collected, entries_after, find_res
 from paxos_ray.storage.archives.values import values_in
 from paxos_ray.storage.backups.backup_file import KIND, BackupFile
 from paxos_ray.storage.backups.container import Container
+from paxos_ray.storage.backups.encryption import NO_KEYS, PrivateKeys
 from paxos_ray.storage.locations import reading, url_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress
@@ -56,6 +57,7 @@ def saved_state(
     secret: str | bytes | None,
     report: Callable[[str], None],
     underway_bytes: int | None = None,
+    keys: PrivateKeys = NO_KEYS,
 ) -> Iterator[SavedState]:
     """A context with the state in the backup `source`, or in an archive as of the moment `at`. The
     `secret` is that of both islands. Up to `underway_bytes` of the content are on their way to a
@@ -74,10 +76,10 @@ def saved_state(
     url, values_folder = (url, url + FOLDER) if point is None else (point.state.url, values_in(url))
     with reading(url) as path, BackupFile(path, url) as file:
         origin = credentials_of(file.backup.island, secret).under(file.republic)
-        _check_signature(origin, KIND.name, file)
+        _admit(origin, keys, KIND.name, file)
 
         def following() -> Iterator[tuple[Entry, FailedCalls | None]]:
-            check = partial(_check_signature, origin, LOG)
+            check = partial(_admit, origin, keys, LOG)
             return iter(()) if point is None else entries_after(point, check)
 
         def initial(top: Position) -> InitialState:
@@ -142,6 +144,12 @@ def _in_batches(
             batch, size = [], 0
     yield seal(collected(batch))
     report("the first citizen stores the rest of the state")
+
+
+def _admit(origin: Credentials, keys: PrivateKeys, purpose: str, file: Container) -> None:
+    """Check a file's signature and give it the keys that decrypt it."""
+    _check_signature(origin, purpose, file)
+    file.unlock(keys)
 
 
 def _check_signature(origin: Credentials, purpose: str, file: Container) -> None:

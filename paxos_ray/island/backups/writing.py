@@ -11,24 +11,33 @@ from itertools import chain
 from pathlib import Path
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.feature_level import require
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.progress import display
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.handles.objects import list_objects
-from paxos_ray.island.backups.large_values import retained, save_values, warn_of_missing
+from paxos_ray.island.backups.large_values import (
+    earlier_value_files,
+    retained,
+    save_values,
+    warn_of_missing,
+)
 from paxos_ray.island.backups.local_donor import only_donor
 from paxos_ray.island.backups.state_copy import Donor, with_rows
 from paxos_ray.island.control import Control
 from paxos_ray.island.events import tell_coordinator
 from paxos_ray.local.link import LocalLink
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.backup_file import KIND, Backup, save
+from paxos_ray.storage.backups.encryption import Encryption, new_naming_key, parse_recipients
+from paxos_ray.storage.backups.frames import framing_at
 from paxos_ray.storage.copy_totals import WrongTotals
-from paxos_ray.storage.locations import new_backup_url, url_of, writing
+from paxos_ray.storage.locations import delete, new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.large_values import Content, split_key
 from paxos_ray.wire.urls import redact_url
@@ -37,7 +46,11 @@ log = logging.getLogger("paxos_ray")
 
 
 def write_backup(
-    client: Client, target: PathName, timeout_s: float, progress: bool | None
+    client: Client,
+    target: PathName,
+    timeout_s: float,
+    progress: bool | None,
+    encrypt_to: object = None,
 ) -> Backup:
     """Do the work of `Island.backup`. If the donor fails, begin again with another citizen."""
     name, url = client.island, new_backup_url(url_of(target), client.island)
@@ -51,6 +64,8 @@ def write_backup(
 
         find_donor = donors.find_donor
         failures += donors.FAILURES
+    encryption = _encryption_for(client, encrypt_to, deadline)
+    replaced = [] if encryption is None else earlier_value_files(url)
     with writing(url) as path, display(f"backup of island {name!r}", progress) as report:
         most_bytes = 0
         damaged: dict[str, str] = {}
@@ -66,7 +81,7 @@ def write_backup(
             list_objects(client)  # a read, after which `seen` is past all acknowledged writes
             donor = find_donor(client, client.seen or NOTHING, deadline, damaged)
             try:
-                backup, lost = _write_files(path, url, client, donor, on_progress)
+                backup, lost = _write_files(path, url, client, donor, on_progress, encryption)
                 break
             except WrongTotals as error:
                 damaged[donor.id] = f"the state file of {donor.id} is damaged: {error.why}"
@@ -79,6 +94,10 @@ def write_backup(
                 if deadline.expired:
                     reason = error if isinstance(error, TimedOut) else type(error).__name__
                     raise TimedOut(f"island {name!r} does not send its state ({reason})") from None
+    try:
+        delete(replaced)
+    except StorageError as error:
+        log.warning("the backup is complete, but the previous one's large values remain: %s", error)
     title = f"A backup of {backup.size:,} bytes was written to {redact_url(url)}."
     detail = f"It lacks {counted(len(lost), 'lost large value')}." if lost else ""
     text = f"{title} {detail}".rstrip()
@@ -90,12 +109,24 @@ def write_backup(
     return replace(backup, lost_values=tuple(map(split_key, lost)))
 
 
+def _encryption_for(client: Client, encrypt_to: object, deadline: Deadline) -> Encryption | None:
+    """The encryption for a new backup: to these keys, or by default to the island's."""
+    recipients = parse_recipients(encrypt_to)
+    if not recipients:
+        recipients = Control(client).progress(deadline).settings.encrypt_to
+    if not recipients:
+        return None
+    require(client, Feature.FRAMED_BACKUPS, deadline.left_s())
+    return Encryption(recipients, new_naming_key())
+
+
 def _write_files(
     path: Path,
     url: str,
     client: Client,
     donor: Donor,
     report: Callable[[str], None],
+    encryption: Encryption | None,
 ) -> tuple[Backup, list[str]]:
     """Write the file and the large values. Also returns the keys whose values are lost."""
 
@@ -111,6 +142,7 @@ def _write_files(
 
     origin = client.island, donor.republic, donor.applied
     sign = partial(client.credentials.under(donor.republic).sign, KIND.name)
+    framing = framing_at(client.level, encryption)
     parts = donor.parts()
     first_part = next(parts, None)
     values: dict[Content, list[str]] = {}
@@ -123,8 +155,8 @@ def _write_files(
             return reported(begun.pieces())
 
         if first_part is None:
-            backup = save(path, url, origin, snapshot(), sign)
+            backup = save(path, url, origin, snapshot(), sign, framing=framing, values=values.keys)
         else:
             content = with_rows(chain([first_part], parts), snapshot, report)
-            backup = save(path, url, origin, content, sign, donor.rows_until)
-        return backup, save_values(client, url, values, report)
+            backup = save(path, url, origin, content, sign, donor.rows_until, framing, values.keys)
+        return backup, save_values(client, url, values, report, encryption)

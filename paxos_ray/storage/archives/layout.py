@@ -43,14 +43,17 @@ from paxos_ray.storage.rows import entry_of
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import StorageError
 
-FORMAT = 2
-"""The version of the format. Version 2 has added parts."""
+FORMAT = 3
+"""The version of the format. Version 2 added parts, and version 3 added zstd and encryption."""
 
-PART_KIND = ContainerKind("log of an archive", "log.json", "entries", FORMAT)
+PART_KIND = ContainerKind("log of an archive", "log.json", "entries", 2)
 
 LOG_KIND = PART_KIND._replace(format=1)
-"""Complete log files keep the format of version 1, so that earlier releases can read them during an
-upgrade."""
+"""Without frames, complete log files keep version 1, so that earlier releases can read them during
+an upgrade."""
+
+ENCRYPTION_MARKER = "999999_encrypted_encrypted-archive-needs-paxos-ray-0.16"
+"""The file that marks an encrypted archive. See `encrypted` for why it is named like a folder."""
 
 BEGIN, STATE, LOG = "begin", "state", "log"
 """The kinds of files, by the end of their names."""
@@ -152,7 +155,8 @@ def file_at(
 
 def folders(url: str) -> list[ArchiveFolder]:
     """The folders of the archive, oldest first. Raises `StorageError`."""
-    matches = [match for name in names_in(url) if (match := _FOLDER_NAME.fullmatch(name))]
+    names = [name for name in names_in(url) if name != ENCRYPTION_MARKER]
+    matches = [match for name in names if (match := _FOLDER_NAME.fullmatch(name))]
     return [folder_at(url, int(m[1]), m[2].replace("~", "+"), unquote(m[3])) for m in matches]
 
 
@@ -197,9 +201,13 @@ class LogFile(Container):
     `StorageError`."""
 
     def __init__(self, content: bytes, url: str) -> None:
-        super().__init__(BytesIO(content), url, PART_KIND)
+        super().__init__(BytesIO(content), url, PART_KIND._replace(format=FORMAT))
         with self:
-            self._rows = b"".join(self.content())
+            self._parts = list(super().stored_parts())
+
+    def stored_parts(self) -> Iterator[bytes]:
+        """The parts, which were checked without a key when the file was opened."""
+        return iter(self._parts)
 
     def _describe(self) -> None:
         self.last = Position(*map(int, self.about["position"]))
@@ -210,8 +218,13 @@ class LogFile(Container):
     def entries(self) -> Iterator[tuple[Entry, FailedCalls | None]]:
         """The entries in order, each with its failed calls; None if these are not known. Raises
         `StorageError`."""
-        failures = iter(loads(b64decode(self.about["failed"])) if "failed" in self.about else ())
-        for row in unseal(self._rows):
+        content = unseal(b"".join(self.content()))
+        if self.is_framed:
+            rows, failed = content
+        else:
+            rows, failed = content, b64decode(self.about.get("failed", ""))
+        failures = iter(loads(failed) if failed else ())
+        for row in rows:
             entry = entry_of(row)
             if entry is None:
                 self.fail()

@@ -1,7 +1,7 @@
 """The large values in an archive. All islands that have written there share one folder for them.
 
-A value's file has its id as the name. When the island no longer refers to it, an empty file
-`<id>.<time>.unused` records the time, so that the value can be deleted with the last moment that
+`value_files` describes their files. When the island no longer refers to a value, an empty file
+`<name>.<time>.unused` records the time, so that the value can be deleted with the last moment that
 needs it.
 """
 
@@ -11,7 +11,15 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from paxos_ray.storage.locations import delete, names_in, write_bytes, writing
+from paxos_ray.storage.backups.encryption import Encryption
+from paxos_ray.storage.backups.value_files import (
+    KEY_SUFFIX,
+    key_file_of,
+    value_name,
+    write_naming_key,
+    writing_value,
+)
+from paxos_ray.storage.locations import delete, names_in, write_bytes
 from paxos_ray.wire.large_values import Content, digest_of
 
 _UNUSED = ".unused"
@@ -33,17 +41,25 @@ class ArchivedValues:
     """The large values in the archive at `url`, as listed when this object is made. All methods
     raise `StorageError`."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, encryption: Encryption | None = None) -> None:
+        self._encryption = encryption
         self._folder = values_in(url)
         names = names_in(self._folder)
         self._ids = {name for name in names if "." not in name}
         self._unused = {name.partition(".")[0]: name for name in names if name.endswith(_UNUSED)}
+        self._key_files = {name for name in names if name.endswith(KEY_SUFFIX)}
+        if encryption is not None:
+            own_key_file = encryption.id + KEY_SUFFIX
+            if own_key_file not in self._key_files:
+                write_naming_key(self._folder, encryption)
+            self._key_files.discard(own_key_file)
 
     def keep(self, content: Content) -> bool:
         """Record that the island refers to this value. Returns whether the archive has it."""
-        if content.id in self._unused:
-            delete([self._folder + self._unused.pop(content.id)])
-        return content.id in self._ids
+        name = value_name(content.id, self._encryption)
+        if name in self._unused:
+            delete([self._folder + self._unused.pop(name)])
+        return name in self._ids
 
     def write(self, content: Content, source: PieceSource) -> bool:
         """Add a value, if the source has an intact copy. Returns whether the archive has the value
@@ -53,21 +69,23 @@ class ArchivedValues:
             for number in range(content.pieces):
                 if (piece := source(content, number)) is None:
                     return
-                file.write(piece)
+                write(piece)
                 yield piece
 
+        name = value_name(content.id, self._encryption)
         with suppress(_Incomplete):
-            with writing(self._folder + content.id) as path, path.open("wb") as file:
+            with writing_value(self._folder + name, self._encryption) as write:
                 if digest_of(copied()) != content.id:
                     raise _Incomplete
-            self._ids.add(content.id)
-        return content.id in self._ids
+            self._ids.add(name)
+        return name in self._ids
 
     def prune(self, referenced: Collection[str], earliest: datetime) -> None:
         """Mark the values whose ids are no longer `referenced` as unused, and delete those that
         were unused before `earliest`."""
         now = int(datetime.now(UTC).timestamp())
-        for id in sorted(self._ids.difference(referenced)):
+        in_use = {value_name(id, self._encryption) for id in referenced}
+        for id in sorted(self._ids - in_use):
             name = self._unused.get(id)
             if name is None:
                 name = f"{id}.{now}{_UNUSED}"
@@ -77,3 +95,6 @@ class ArchivedValues:
                 delete([self._folder + id, self._folder + name])
                 self._ids.remove(id)
                 del self._unused[id]
+        unused_keys = self._key_files.difference(map(key_file_of, self._ids))
+        delete([self._folder + name for name in sorted(unused_keys)])
+        self._key_files -= unused_keys

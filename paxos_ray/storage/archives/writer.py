@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import uuid
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from typing import NamedTuple
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.plain_pickle import dumps
+from paxos_ray.storage.archives.encrypted import (
+    check_encryption,
+    key_id_of,
+    mark_encrypted,
+    new_span,
+)
 from paxos_ray.storage.archives.layout import (
     BEGIN,
     LOG,
@@ -38,13 +45,16 @@ from paxos_ray.storage.archives.layout import (
     spans_in,
     states,
 )
-from paxos_ray.storage.backups.backup_file import KIND, about_state
+from paxos_ray.storage.backups.backup_file import KIND, about_state, value_names
 from paxos_ray.storage.backups.container import ContainerKind, ContainerWriter
+from paxos_ray.storage.backups.encryption import Encryption
+from paxos_ray.storage.backups.frames import framing_at
 from paxos_ray.storage.locations import delete, delete_drafts, write_bytes, writing
 from paxos_ray.storage.paths import is_url
 from paxos_ray.storage.rows import Row, row_of
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.large_values import Content
 
 MAX_LOG_BYTES = 1 << 20
 """The size at which a log file is closed. At a path, the file is rewritten as it grows."""
@@ -66,6 +76,16 @@ class ArchiveEnd(NamedTuple):
     span: str
     state_at: datetime
     since: int
+
+
+class FileOptions(NamedTuple):
+    """What a writer needs to encode its files: the encryption, the island's current feature level,
+    and the large values that its state and an entry refer to."""
+
+    encryption: Encryption | None = None
+    level: Callable[[], int] = lambda: LEVEL
+    state_values: Callable[[], Iterable[Content]] = tuple
+    entry_values: Callable[[Entry], Iterable[Content]] = lambda _: ()
 
 
 def next_number(all_folders: Sequence[ArchiveFolder]) -> int:
@@ -112,7 +132,9 @@ class ArchiveWriter:
         check: SignatureCheck,
         launch: str = "",
         folder: tuple[int, str] | None = None,
+        options: FileOptions | None = None,
     ) -> None:
+        self._options = options or FileOptions()
         self.url = url
         self.is_remote = is_url(url)
         """Whether each write is a request to a server."""
@@ -124,6 +146,7 @@ class ArchiveWriter:
         self._file: ArchiveFile | None = None  # the log file that is being filled
         self._rows: list[Row] = []
         self._failed: list[FailedCalls | None] = []  # for each row
+        self._values: list[tuple[Content, ...]] = []  # for each row
         self._size = 0
         self._written = 0  # how many of the rows are in the archive
         self._times: list[tuple[Position, datetime]] = []
@@ -133,13 +156,25 @@ class ArchiveWriter:
         begin."""
         self._file = None
         self._folder = self._own_folder()
+        if self._options.encryption is None:
+            check_encryption(self.url, encrypts=False)
+        else:
+            mark_encrypted(self.url)
         ends = [
             self._end(span, span_files) for span, span_files in by_span(files(self._folder)).items()
         ]
         return max(filter(None, ends), default=None)
 
+    def new_span(self) -> str:
+        """Generate the id for a new span."""
+        return new_span(self._options.encryption)
+
     def _end(self, span: str, span_files: list[ArchiveFile]) -> ArchiveEnd | None:
-        """Where this span ends; None if it cannot be continued, because a file is lost."""
+        """Where this span ends; None if it cannot be continued, because a file is lost or the keys
+        have changed."""
+        encryption = self._options.encryption
+        if key_id_of(span) != (encryption and encryption.id):
+            return None
         if _lacks_files(span_files):
             return None
         state_files = states(span_files)
@@ -196,10 +231,12 @@ class ArchiveWriter:
             if self._file is None:
                 self._file = file_at(self._folder, entry.previous, now, span, self._writer, LOG)
                 self._rows, self._failed, self._times = [], [], []
+                self._values = []
                 self._size = self._written = 0
             row = row_of(entry)
             self._rows.append(row)
             self._failed.append(failed)
+            self._values.append(tuple(self._options.entry_values(entry)))
             self._size += len(row[-2]) + _ROW_BYTES + (len(dumps(failed)) if failed else 0)
             if self._size >= (MAX_REMOTE_LOG_BYTES if self.is_remote else MAX_LOG_BYTES):
                 self._write(now, close=True)
@@ -232,16 +269,22 @@ class ArchiveWriter:
     def _content(self, kind: ContainerKind, first: int, after: Position) -> bytes:
         """A file with the rows from the index `first` on, which follow the position `after`."""
         content = BytesIO()
-        draft = ContainerWriter(content, kind)
-        draft.write(seal(tuple(self._rows[first:])))
+        framing = framing_at(self._options.level(), self._options.encryption)
+        draft = ContainerWriter(content, kind, framing)
+        rows, failed = tuple(self._rows[first:]), dumps(self._failed[first:])
         about = {
             "island": self._island,
             "republic": self._republic,
             "after": after,
             "position": self._times[-1][0],
             "times": [(*at, time.isoformat()) for at, time in self._times if at > after],
-            "failed": b64encode(dumps(self._failed[first:])).decode(),
         }
+        if framing is None:
+            draft.write(seal(rows))
+            about["failed"] = b64encode(failed).decode()
+        else:
+            draft.write(seal((rows, failed)))  # error messages can contain user data
+            about["values"] = value_names(chain.from_iterable(self._values[first:]), framing)
         draft.finish(about, lambda text: self._sign(LOG, text))
         return content.getvalue()
 
@@ -258,13 +301,16 @@ class ArchiveWriter:
         moment of its end. May run concurrently with other methods."""
         now, folder, kind = datetime.now(UTC), self._folder, BEGIN if anew else STATE
         file = file_at(folder, position, now, span, self._writer, kind)
+        framing = framing_at(self._options.level(), self._options.encryption)
+        values = self._options.state_values()
         with writing(file.url, lambda: file.url) as path:
-            draft = ContainerWriter(path, KIND)
+            draft = ContainerWriter(path, KIND, framing)
             with draft.closed_on_error():
                 fill(draft)
             if until := rows_until():
                 file = file_at(folder, until, datetime.now(UTC), span, self._writer, kind)
-            about = about_state((self._island, self._republic, file.position), bool(until))
+            origin = self._island, self._republic, file.position
+            about = about_state(origin, bool(until), framing, lambda: values)
             draft.finish(about, lambda text: self._sign(KIND.name, text))
 
     # -- deleting ----------------------------------------------------------------------------

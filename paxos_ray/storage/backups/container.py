@@ -1,8 +1,9 @@
-"""A ZIP file with three members: the content, a description of it, and a proof, which is the signed
-description.
+"""A ZIP file with the content, a description of it, and a proof, which is the signed description.
+The content is one zlib member or, from format 3 on, a series of `frames`.
 
 The description has the length and the hash of the content. So verifying the signature and reading
-all content proves that neither was changed."""
+all content proves that neither was changed. Frames are hashed as stored, so checking them needs no
+private key and the hash reveals nothing about the plaintext."""
 
 from __future__ import annotations
 
@@ -15,6 +16,14 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, NoReturn, Self
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 
+from paxos_ray.storage.backups.encryption import NO_KEYS, PrivateKeys
+from paxos_ray.storage.backups.frames import (
+    FRAMED_FORMAT,
+    FrameWriter,
+    Framing,
+    decompress,
+    frame_name,
+)
 from paxos_ray.wire.errors import StorageError
 
 _PROOF = "proof"
@@ -36,28 +45,43 @@ class ContainerKind(NamedTuple):
 
 
 class ContainerWriter:
-    """A file object for the content of a new file. `finish` completes the file."""
+    """A file object for the content of a new file. `finish` completes the file. Without
+    `framing`, the file has a zlib format."""
 
-    def __init__(self, file: Path | BinaryIO, kind: ContainerKind) -> None:
+    def __init__(
+        self, file: Path | BinaryIO, kind: ContainerKind, framing: Framing | None = None
+    ) -> None:
         self.size = 0
         """How many bytes were written."""
         self._kind = kind
         self._digest = sha256()
         self._file = ZipFile(file, "w", ZIP_DEFLATED, compresslevel=_ZLIB_LEVEL)
-        self._content = self._file.open(kind.content, "w", force_zip64=True)
+        self._framing = framing
+        self._content = (
+            self._file.open(kind.content, "w", force_zip64=True)
+            if framing is None
+            else FrameWriter(self._file, kind.content, framing, self._digest.update)
+        )
 
     def write(self, part: Any) -> int:
         """Add a part. Returns its length."""
         part = part if isinstance(part, bytes | memoryview) else bytes(part)
         with self.closed_on_error():
             self._content.write(part)
-        self._digest.update(part)
+        if self._framing is None:
+            self._digest.update(part)
         self.size += len(part)
         return len(part)
 
     def finish(self, about: Mapping[str, object], sign: Callable[[bytes], bytes]) -> dict[str, Any]:
         """Add the description, and close the file. Returns the whole description."""
         kind = self._kind
+        with self.closed_on_error():
+            self._content.close()
+        if isinstance(self._content, FrameWriter):
+            about = {**about, "format": FRAMED_FORMAT, "frames": self._content.count}
+        if self._framing is not None and self._framing.encryption is not None:
+            about = {**about, "recipients": self._framing.encryption.recipients}
         size, digest = f"{kind.content}_bytes", f"{kind.content}_sha256"
         description = {
             "format": kind.format,
@@ -67,7 +91,6 @@ class ContainerWriter:
         }
         text = json.dumps(description, indent=1).encode()
         with self.closed_on_error():
-            self._content.close()
             self._file.writestr(kind.about, text)
             self._file.writestr(_PROOF, sign(text))
             self._file.close()
@@ -92,6 +115,7 @@ class Container:
 
     def __init__(self, file: Path | BinaryIO, url: str, kind: ContainerKind) -> None:
         self._url, self._kind = url, kind
+        self._keys = NO_KEYS
         try:
             self._file = ZipFile(file)
         except _DAMAGE as error:
@@ -115,6 +139,12 @@ class Container:
             """The description."""
             version = self.about["format"]
             if version <= kind.format:
+                self.is_framed: bool = version >= FRAMED_FORMAT
+                self._frame_count = int(self.about["frames"]) if self.is_framed else 0
+                self.recipients = tuple(map(str, self.about.get("recipients", ())))
+                """The public keys that the content is encrypted to, if any."""
+                self.value_names = tuple(map(str, self.about.get("values", ())))
+                """The files of the large values that it refers to. Only framed files list them."""
                 self._describe()
         except (*_DAMAGE, TypeError):
             self.fail()
@@ -135,19 +165,43 @@ class Container:
     def __exit__(self, *_: object) -> None:
         self._file.close()
 
+    def unlock(self, keys: PrivateKeys) -> None:
+        """Use these keys for `content`. Raises `KeyNeeded` if the file needs another one."""
+        keys.require(self.recipients, self._url)
+        self._keys = keys
+
     def content(self) -> Iterator[bytes]:
         """The parts of the content. Use them only when all have been read without an error: only
         then are they known to match the description."""
+        self._keys.require(self.recipients, self._url)
+        for part in self.stored_parts():
+            try:
+                plaintext = self._keys.decrypt(part) if self.recipients else part
+                content = decompress(plaintext) if self.is_framed else plaintext
+            except _DAMAGE:
+                self.fail()
+            yield content
+
+    def stored_parts(self) -> Iterator[bytes]:
+        """Like `content`, but frames are neither decrypted nor decompressed."""
         digest = sha256()
         try:
-            with self._file.open(self._kind.content) as content:
-                while part := content.read(_READ_BYTES):
-                    digest.update(part)
-                    yield part
+            for part in self._read_members():
+                digest.update(part)
+                yield part
         except _DAMAGE:
             self.fail()
         if digest.hexdigest() != self.about.get(f"{self._kind.content}_sha256"):
             self.fail()
+
+    def _read_members(self) -> Iterator[bytes]:
+        if self.is_framed:
+            for number in range(self._frame_count):
+                yield self._file.read(frame_name(self._kind.content, number, bool(self.recipients)))
+            return
+        with self._file.open(self._kind.content) as content:
+            while part := content.read(_READ_BYTES):
+                yield part
 
     def fail(self) -> NoReturn:
         """Raise the `StorageError` of a damaged file."""

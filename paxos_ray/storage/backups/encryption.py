@@ -1,0 +1,167 @@
+"""Encrypts backups and archives with age. Writers hold only public keys.
+
+Error messages never quote an invalid key, because it may be a mistyped private one."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Sequence
+from functools import cached_property
+from hashlib import blake2b
+from importlib import import_module
+from pathlib import Path
+from typing import Any, TypeAlias
+
+from paxos_ray.storage.paths import PathName
+from paxos_ray.wire.errors import InvalidArgument, StorageError
+
+KeySources: TypeAlias = PathName | Sequence[PathName]
+"""A private key or the path of a key file, or several of them."""
+
+_PRIVATE_PREFIX = "AGE-SECRET-KEY-"
+_MAX_KEY_FILE_BYTES = 1 << 20
+
+
+class KeyNeeded(StorageError):
+    """A file cannot be decrypted with the available keys. This does not mean that it is damaged."""
+
+
+def load_pyrage() -> Any:
+    """Import pyrage. Raises `KeyNeeded` if it is not installed."""
+    try:
+        return import_module("pyrage")
+    except ImportError:
+        advice = "the package pyrage is missing: pip install 'paxos-ray[encryption]'"
+        raise KeyNeeded("encryption", advice) from None
+
+
+def parse_recipients(encrypt_to: object) -> tuple[str, ...]:
+    """Validate the argument `encrypt_to` and return its public keys, sorted."""
+    if encrypt_to is None:
+        return ()
+    keys = encrypt_to if isinstance(encrypt_to, list | tuple) else [encrypt_to]
+    advice = "pass an age public key such as 'age1…', which `age-keygen -y KEY_FILE` prints"
+    if not keys or not all(isinstance(key, str) for key in keys):
+        raise InvalidArgument(f"encrypt_to must be a string or a non-empty list of them: {advice}")
+    if any(_PRIVATE_PREFIX in key.upper() for key in keys):
+        raise InvalidArgument(f"encrypt_to contains a private key: {advice}")
+    pyrage = load_pyrage()
+    try:
+        return tuple(sorted({str(pyrage.x25519.Recipient.from_str(key.strip())) for key in keys}))
+    except (pyrage.RecipientError, UnicodeError):
+        raise InvalidArgument(f"encrypt_to contains an invalid key: {advice}") from None
+
+
+def new_naming_key() -> str:
+    """Generate a key for `Encryption.naming_key`."""
+    return secrets.token_hex(32)
+
+
+class Encryption:
+    """Encrypts to the public keys `recipients`.
+
+    A large value's digest would let anyone confirm a guess of its content, so its file is named by
+    a keyed hash instead. The `naming_key` is random, is stored only encrypted outside the island,
+    and decrypts nothing. It changes whenever the recipients do, so `id` identifies both."""
+
+    def __init__(self, recipients: Sequence[str], naming_key: str) -> None:
+        self.recipients = recipients
+        self.naming_key = naming_key
+        self.id = self._hash("id")[:12]
+
+    def encrypt(self, plaintext: bytes) -> bytes:
+        """Return an age file with this content."""
+        pyrage = load_pyrage()
+        recipients = [pyrage.x25519.Recipient.from_str(key) for key in self.recipients]
+        ciphertext: bytes = pyrage.encrypt(plaintext, recipients)
+        return ciphertext
+
+    def value_name(self, digest: str) -> str:
+        """The file name for the large value with this digest."""
+        return f"{self.id}-{self._hash(digest)}"
+
+    def _hash(self, text: str) -> str:
+        return blake2b(text.encode(), key=self.naming_key.encode(), digest_size=20).hexdigest()
+
+
+class PrivateKeys:
+    """The argument `decrypt_with`. Key files are read on first use, so a server needs its key file
+    only when it restores."""
+
+    def __init__(self, decrypt_with: KeySources | None = None) -> None:
+        self._given: list[Any] = []
+        self._paths: list[str] = []
+        if decrypt_with is None:
+            return
+        for source in decrypt_with if isinstance(decrypt_with, list | tuple) else [decrypt_with]:
+            text = os.fspath(source) if isinstance(source, os.PathLike) else source
+            if not isinstance(text, str) or not text or "\0" in text:
+                raise InvalidArgument(
+                    "decrypt_with must be an age private key, the path of a key file, or a list "
+                    "of them"
+                )
+            if _PRIVATE_PREFIX in text.upper() and not os.path.exists(text):
+                self._given += _parse_identities(text, "decrypt_with")
+            else:
+                self._paths.append(os.path.expanduser(text))
+
+    @cached_property
+    def identities(self) -> dict[str, Any]:
+        """The private keys, by public key. Raises `KeyNeeded` or `InvalidArgument`."""
+        from_files = [identity for path in self._paths for identity in _read_key_file(path)]
+        return {str(identity.to_public()): identity for identity in self._given + from_files}
+
+    def can_decrypt(self, recipients: Sequence[str]) -> bool:
+        """Whether a file with these recipients is readable. One with none is not encrypted."""
+        return not recipients or any(key in self.identities for key in recipients)
+
+    def require(self, recipients: Sequence[str], url: str) -> None:
+        """Raise `KeyNeeded` unless the file `url`, which has these recipients, is readable."""
+        if not self.can_decrypt(recipients):
+            given = f", not to {', '.join(self.identities)}" if self.identities else ""
+            raise KeyNeeded(
+                url,
+                f"it is encrypted to {', '.join(recipients)}{given}: pass the matching private "
+                "key or its file as decrypt_with (--decrypt-with)",
+            )
+
+    def decrypt(self, ciphertext: bytes) -> bytes:
+        """Decrypt an age file. Raises `ValueError` or `OSError` if it is damaged."""
+        pyrage = load_pyrage()
+        try:
+            plaintext: bytes = pyrage.decrypt(ciphertext, list(self.identities.values()))
+        except pyrage.DecryptError as error:
+            raise ValueError(str(error)) from None
+        return plaintext
+
+
+NO_KEYS = PrivateKeys()
+
+
+def _read_key_file(path: str) -> list[Any]:
+    try:
+        with Path(path).open(encoding="utf-8-sig", errors="replace") as file:
+            text = file.read(_MAX_KEY_FILE_BYTES)
+    except OSError as error:
+        raise KeyNeeded(
+            "decrypt_with",
+            f"the key file cannot be read ({error.strerror}): pass the path of a file from "
+            f"age-keygen, or a private key, which starts with {_PRIVATE_PREFIX}",
+        ) from None
+    return _parse_identities(text, f"the key file {path}")
+
+
+def _parse_identities(text: str, source: str) -> list[Any]:
+    pyrage = load_pyrage()
+    lines = [line for line in map(str.strip, text.splitlines()) if line and line[0] != "#"]
+    try:
+        identities = [pyrage.x25519.Identity.from_str(line) for line in lines]
+    except (pyrage.IdentityError, UnicodeError):
+        identities = []
+    if not identities:
+        raise InvalidArgument(
+            f"{source} must contain age private keys ({_PRIVATE_PREFIX}1…), one per line, as "
+            "age-keygen writes them"
+        )
+    return identities

@@ -1,0 +1,89 @@
+"""Stores a container's content as frames: ZIP members that are compressed with zstd and optionally
+encrypted. Each frame stands alone, so memory use is bounded and the `age` and `zstd` commands can
+read it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+from zipfile import ZIP_STORED, ZipFile
+
+from paxos_ray.machines.level import Feature
+from paxos_ray.storage.backups.encryption import Encryption
+
+FRAMED_FORMAT = 3
+"""The first version of all container formats that has frames."""
+
+FRAME_BYTES = 1 << 20
+"""The maximum size of a frame before compression."""
+
+_ZSTD_LEVEL = 1
+
+
+class Framing(NamedTuple):
+    """Selects the framed format for a new file."""
+
+    encryption: Encryption | None = None
+
+
+def framing_at(level: int, encryption: Encryption | None) -> Framing | None:
+    """How an island at this feature level writes files. None selects the zlib formats, which
+    earlier releases can read. Encryption never falls back to them."""
+    return Framing(encryption) if encryption or level >= Feature.FRAMED_BACKUPS else None
+
+
+def frame_name(content: str, number: int, is_encrypted: bool) -> str:
+    """The name of a frame's ZIP member."""
+    return f"{content}.{number:08d}.zst{'.age' if is_encrypted else ''}"
+
+
+class FrameWriter:
+    """Splits the content into frames and passes each stored frame to `on_frame`."""
+
+    def __init__(
+        self, file: ZipFile, content: str, framing: Framing, on_frame: Callable[[bytes], None]
+    ) -> None:
+        from zstandard import ZstdCompressor
+
+        self.count = 0
+        self._file = file
+        self._content = content
+        self._encryption = framing.encryption
+        self._on_frame = on_frame
+        self._compressor = ZstdCompressor(level=_ZSTD_LEVEL, write_checksum=True)
+        self._buffer = bytearray()
+
+    def write(self, part: bytes | memoryview) -> None:
+        """Add content, and store each frame that it fills."""
+        rest = memoryview(part).cast("B")
+        while len(rest) >= (space := FRAME_BYTES - len(self._buffer)):
+            self._store(self._buffer + rest[:space] if self._buffer else rest[:space])
+            rest = rest[space:]
+        self._buffer += rest
+
+    def close(self) -> None:
+        """Store the last frame."""
+        if self._buffer:
+            self._store(self._buffer)
+
+    def _store(self, content: bytearray | memoryview) -> None:
+        self._buffer = bytearray()
+        frame = self._compressor.compress(content)
+        if self._encryption is not None:
+            frame = self._encryption.encrypt(frame)
+        name = frame_name(self._content, self.count, self._encryption is not None)
+        self._file.writestr(name, frame, ZIP_STORED)
+        self._on_frame(frame)
+        self.count += 1
+
+
+def decompress(frame: bytes) -> bytes:
+    """Decompress a frame. Raises `ValueError` if it is damaged."""
+    import zstandard
+
+    try:
+        if not 0 < zstandard.frame_content_size(frame) <= FRAME_BYTES:
+            raise ValueError("the frame has an invalid size")
+        return zstandard.decompress(frame)
+    except zstandard.ZstdError as error:
+        raise ValueError(str(error)) from None
