@@ -7,16 +7,15 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
 
 
 class Outage(NamedTuple):
-    """The worker of `island` is unreachable. Calls wait for it until the `deadline`."""
+    """The worker of `island` is unreachable. Calls wait for it unless it `is_overdue`."""
 
     island: str
     description: str
-    deadline: Deadline
+    is_overdue: bool
 
 
 outages: dict[object, Outage] = {}
@@ -26,7 +25,7 @@ outages: dict[object, Outage] = {}
 def is_awaiting_worker(island: str) -> bool:
     """Whether calls to this island are waiting for its worker."""
     current = outages.copy().values()
-    return any(outage.island == island and not outage.deadline.expired for outage in current)
+    return any(outage.island == island and not outage.is_overdue for outage in current)
 
 
 def timed_out(message: str, kind: type[TimedOut] = TimedOut) -> TimedOut:

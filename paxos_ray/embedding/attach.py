@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
-from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for
@@ -40,7 +40,8 @@ def attach(
             is missing, the first call raises `SecretNeeded`.
         timeout_s: How long the worker may be down, in seconds, before calls stop waiting and raise
             `NoQuorum`, a kind of `TimedOut`. As after any timeout, they may still take effect. By
-            default, each call waits until its own timeout. Ignored without `storage`.
+            default, each call waits until its own timeout. A process has one connection per
+            island, so the latest value applies to all its handles. Ignored without `storage`.
 
     Raises:
         UnknownIsland: The Ray cluster has no island with this name.
@@ -51,7 +52,7 @@ def attach(
     """
     name = native(name)
     credentials = credentials_of(name, secret)
-    limit_s = limit_of(timeout_s)
+    limit_s = None if timeout_s is None else seconds_of(timeout_s)
     if storage is not None:
         from paxos_ray.embedding.clients.island import attach_to_folder
 

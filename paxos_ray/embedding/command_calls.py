@@ -26,11 +26,12 @@ class Welcome(NamedTuple):
 
 
 class ClientWelcome(NamedTuple):
-    """The fields of `Welcome`, and the number of the government that the worker started with."""
+    """The fields of `Welcome`, and what a client must know about earlier workers."""
 
     root: str
     citizen_id: str
-    government: int
+    history: tuple[str, ...]
+    """The ids of the latest workers that served clients from this folder, ending with this one."""
     follows_stop: bool
     """Whether the previous worker was stopped, as opposed to crashing."""
 

@@ -25,6 +25,7 @@ from paxos_ray.embedding.command_calls import (
     ATTACH,
     CALL,
     MAKE_WAY,
+    ClientWelcome,
     Request,
     Welcome,
 )
@@ -70,6 +71,7 @@ class CommandServer:
         self.server = server
         self.hosts: EmbeddedHosts | None = None
         self.connections: set[_Connection] = set()
+        self.follows_stop = ownership.predecessor.is_ending
         self._ownership = ownership
         self._stop = stop
         self._before_sessions = before_sessions
@@ -95,7 +97,6 @@ class CommandServer:
             )
             return
         self._listeners.append(listener)
-        self.government = self.server.citizen.state.applied_log.replica.applied.government
         _listening.add(self)
         self._ownership.note(token=token, socket_path=path)
         self._loop.call_soon_threadsafe(self._begin, listener)
@@ -244,8 +245,11 @@ class _Connection(PacedLine):
         server = self._commands.server
         server.credentials.introductory.verify(ATTACH, proof)
         self._is_admitted = self._is_client = True
-        welcome = server.credentials.root, server.citizen_id, self._commands.government
-        respond(pickle.dumps(welcome), None)
+        history = self._commands.sessions.record_worker()
+        welcome = ClientWelcome(
+            server.credentials.root, server.citizen_id, history, self._commands.follows_stop
+        )
+        respond(pickle.dumps(tuple(welcome)), None)
 
     def _serve(self, pickled: bytes, respond: Respond) -> None:
         if not self._is_admitted:

@@ -7,8 +7,10 @@ take the locks of a client that is merely slow, and leave the outcome of its cal
 from __future__ import annotations
 
 import json
+import os
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from paxos_ray.core.position import Position
 from paxos_ray.embedding.ownership import Ownership
@@ -21,6 +23,15 @@ CLIENTS = f"{OWNER}.clients"
 
 FORMAT = 1
 
+_MAX_WORKERS = 200
+
+
+class ClientRecord(NamedTuple):
+    """The content of `CLIENTS`. `workers` has random ids of the latest workers that had clients."""
+
+    sessions: frozenset[Position] = frozenset()
+    workers: tuple[str, ...] = ()
+
 
 class RemoteSessions:
     """The open sessions of commands and clients, initially those that the last owner recorded."""
@@ -32,8 +43,18 @@ class RemoteSessions:
         with state.lock:
             still_open = set(state.applied_log.replica.session_names())
         self.of_commands = frozenset(ownership.predecessor.sessions)
-        self._of_clients = read_sessions(ownership.directory)
+        self._of_clients, self._workers = read_clients(ownership.directory)
+        self._id = os.urandom(8).hex()
         self._record(self.of_commands & still_open, self._of_clients & still_open)
+
+    def record_worker(self) -> tuple[str, ...]:
+        """Add this worker to the folder's history, and return the history as it is on disk."""
+        if self._id not in self._workers:
+            workers = (*self._workers, self._id)[-_MAX_WORKERS:]
+            with suppress(OSError):
+                write_clients(self._ownership.directory, ClientRecord(self._of_clients, workers))
+                self._workers = workers
+        return self._workers
 
     def add(self, name: Position, is_client: bool) -> None:
         """Record a new session of a client, or else of a command."""
@@ -55,22 +76,24 @@ class RemoteSessions:
             self._ownership.note(sessions=tuple(sorted(of_commands)))
         if of_clients != self._of_clients:
             self._of_clients = of_clients
-            write_sessions(self._ownership.directory, of_clients)
+            with suppress(OSError):  # at worst, the next owner ends a session
+                write_clients(self._ownership.directory, ClientRecord(of_clients, self._workers))
 
 
-def read_sessions(directory: Path) -> frozenset[Position]:
-    """Read the sessions of clients. A missing or damaged file counts as empty."""
+def read_clients(directory: Path) -> ClientRecord:
+    """Read the file. A missing or damaged one counts as empty."""
     try:
-        names = json.loads((directory / CLIENTS).read_bytes())["sessions"]
-        return frozenset(Position(*map(int, name)) for name in names)
+        fields = json.loads((directory / CLIENTS).read_bytes())
+        sessions = frozenset(Position(*map(int, name)) for name in fields["sessions"])
+        return ClientRecord(sessions, tuple(fields["workers"]))
     except (OSError, ValueError, KeyError, TypeError):
-        return frozenset()
+        return ClientRecord()
 
 
-def write_sessions(directory: Path, names: frozenset[Position]) -> None:
-    """Replace the list atomically. It needs no fsync, since no client survives a reboot."""
+def write_clients(directory: Path, record: ClientRecord) -> None:
+    """Replace the file atomically. It needs no fsync, since no client survives a reboot."""
+    fields = {"format": FORMAT, "sessions": sorted(record.sessions), "workers": record.workers}
     draft = directory / f"{CLIENTS}.new"
-    with suppress(OSError):  # at worst, the next owner ends a session
-        draft.touch(0o600)
-        draft.write_text(json.dumps({"format": FORMAT, "sessions": sorted(names)}) + "\n")
-        draft.replace(directory / CLIENTS)
+    draft.touch(0o600)
+    draft.write_text(json.dumps(fields) + "\n")
+    draft.replace(directory / CLIENTS)

@@ -5,17 +5,17 @@ import shutil
 from pathlib import Path
 
 from paxos_ray.core.position import Position
-from paxos_ray.embedding.remote_sessions import CLIENTS, FORMAT, read_sessions, write_sessions
+from paxos_ray.embedding.remote_sessions import CLIENTS, FORMAT, read_clients, write_clients
 
 HERE = Path(__file__).parent
 
 
 def test_the_next_owner_reads_their_sessions(tmp_path):
     shutil.copy(HERE / "clients-1/clients", tmp_path / ".owner.clients")
-    sessions = read_sessions(tmp_path)
-    assert sessions == {Position(3, 17), Position(4, 2)}
+    record = read_clients(tmp_path)
+    assert record == ({Position(3, 17), Position(4, 2)}, ("00112233445566ff",))
     (tmp_path / CLIENTS).unlink()
-    write_sessions(tmp_path, sessions)
+    write_clients(tmp_path, record)
     assert (tmp_path / CLIENTS).read_bytes() == (HERE / f"clients-{FORMAT}/clients").read_bytes()
 
 

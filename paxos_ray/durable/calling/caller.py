@@ -176,6 +176,11 @@ class ActorCaller:
         """See `Caller.unanswered`."""
         return self._calls.unanswered()
 
+    def excuse_lost_hosts(self) -> None:
+        """Stop blaming the pending calls for hosts that were stopped. For the event loop."""
+        for call in self._calls.unanswered_calls():
+            call.lost_hosts = 0
+
     def end(self, error: Exception) -> None:
         """See `Caller.end`."""
         self._calls.end(error)

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 from typing import Any, cast
 
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import home, home_client
-from paxos_ray.embedding.clients.worker_proxy import Target, WorkerProxy
+from paxos_ray.embedding.clients.worker_proxy import Target, WorkerProxy, outage_timeouts_s
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for, test_islands
@@ -99,6 +100,8 @@ class FolderClient:
         refuse_nested_call(self.island)
         reject_gevent("attach")  # gunicorn patches its workers after --preload
         with _lock:
+            if not _proxies:
+                _flush_at_child_exit()
             proxy = _proxies.get(self.target)
             if proxy is None or not proxy.running:
                 proxy = _proxies[self.target] = WorkerProxy(self.target, folder_client)
@@ -109,10 +112,12 @@ class FolderClient:
 
 
 def folder_client(
-    name: str, directory: str, credentials: Credentials, timeout_s: float | None
+    name: str, directory: str, credentials: Credentials, timeout_s: float | None = None
 ) -> Client:
     """Return this process's client of a folder. Pickled handles call this function by name."""
-    target = Target(name, directory, credentials, timeout_s)
+    target = Target(name, directory, credentials)
+    if timeout_s is not None:
+        outage_timeouts_s[target] = timeout_s
     known = _clients.get(target)
     if known is None or not known.is_reusable():
         with _lock:
@@ -137,6 +142,15 @@ def _flush_all() -> None:
     deadline = Deadline(EXIT_TIMEOUT_S)
     for proxy in _proxies.copy().values():
         proxy.flush(deadline)
+
+
+def _flush_at_child_exit() -> None:
+    """A forked child of `multiprocessing` exits without running exit handlers."""
+    processes = sys.modules.get("multiprocessing.process")
+    if processes is not None and processes.parent_process() is not None:
+        from multiprocessing.util import Finalize
+
+        Finalize(None, _flush_all, exitpriority=0)
 
 
 def _leave_to_parent() -> None:

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,6 +16,7 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.outages import Outage, outages
+from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.descriptions import about_query, note_about
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.embedding import owner_socket
@@ -44,7 +46,10 @@ class Target(NamedTuple):
     name: str
     directory: str
     credentials: Credentials
-    timeout_s: float | None
+
+
+outage_timeouts_s: dict[Target, float] = {}
+"""The latest `timeout_s` that `attach` was given for each target."""
 
 
 class _Link(LinkWithRay):
@@ -64,8 +69,8 @@ class WorkerProxy(OwnerProxy):
         super().__init__(target.name, Path(target.directory), target.credentials)
         self.is_orphan = False
         """Whether this process is a fork of the one that opened the connection."""
-        self._timeout_s = target.timeout_s
-        self._government = 0  # the one that the latest worker started with
+        self._target = target
+        self._history: tuple[str, ...] = ()  # see `ClientWelcome`
         self._tried_token = ""  # identifies the owner of the latest attempt to connect
         self._groups: set[str] = set()
         self._unannounced: deque[str] = deque()
@@ -140,7 +145,7 @@ class WorkerProxy(OwnerProxy):
 
     @override
     async def _reconnect(self) -> Line:
-        deadline = Deadline(self._timeout_s)
+        began = time.monotonic()
         warning = Deadline(WARN_AFTER_S)
         try:
             while self._error is None:
@@ -152,11 +157,12 @@ class WorkerProxy(OwnerProxy):
                 if isinstance(outcome, Line):
                     self._unannounced.extend(self._groups.difference(self._unannounced.copy()))
                     return outcome
-                outages[self] = Outage(self.name, outcome, deadline)
+                is_overdue = time.monotonic() - began >= outage_timeouts_s.get(self._target, inf)
+                outages[self] = Outage(self.name, outcome, is_overdue)
                 if warning.expired:
                     log.warning("%s", outcome)
                     warning = Deadline(None)
-                if deadline.expired:
+                if is_overdue:
                     message = f"{outcome}. The call may still take effect"
                     self.client.interrupt(NoQuorum(message))
                 await self._wait_to_retry(address)
@@ -182,9 +188,9 @@ class WorkerProxy(OwnerProxy):
         return line
 
     def _accept(self, owner: Owner, welcome: ClientWelcome) -> None:
-        # Each start forms a new government. An older copy of the folder reuses log positions, so
-        # this client's session could by now be another client's.
-        is_rewound = owner.token != self.owner.token and welcome.government <= self._government
+        # An older copy of the folder reuses log positions, so this client's session could by now
+        # be another client's.
+        is_rewound = bool(self._history) and self._history[-1] not in welcome.history
         if is_rewound or self.credentials.root not in ("", welcome.root):
             raise IslandReplaced(
                 f"island {self.name!r} in {self.directory.parent} was restored or replaced. Call "
@@ -193,7 +199,10 @@ class WorkerProxy(OwnerProxy):
         self.credentials = self.credentials.under(welcome.root)
         self.citizen_id = welcome.citizen_id
         self.owner = owner
-        self._government = welcome.government
+        self._history = welcome.history
+        if welcome.follows_stop:
+            for group in self.client.callers.copy():
+                ActorCaller.of(self.client, group).excuse_lost_hosts()
         register_server(self.name, self)
         self.client.fetch_limits()
 

@@ -64,7 +64,7 @@ def test_all_spellings_of_a_folder_share_one_session(served, tmp_path, monkeypat
     monkeypatch.chdir(served.folder)
     token = served.attach().lock("till").acquire()
     for storage in ("state", "./state/", tmp_path / "link", (served.folder / "state").as_uri()):
-        island = paxos_ray.attach("shop", storage=storage)
+        island = paxos_ray.attach("shop", storage=storage, timeout_s=SOON_S)
         assert island._client is served.attach()._client
         island.lock("till").renew(token)
 

@@ -13,6 +13,7 @@ import paxos_ray
 from paxos_ray.client.outages import outages
 from paxos_ray.embedding import command_server, owner_proxy
 from paxos_ray.embedding.clients import worker_proxy
+from paxos_ray.embedding.clients.folder_client import folder_client
 from paxos_ray.embedding.stored_folder import StoredFolder
 from tests.embedding.clients.orders import Item
 from tests.support.soon import SOON_S, until
@@ -115,7 +116,9 @@ def test_orderly_stops_do_not_count_as_crashes_of_a_call(shop):
 def test_many_sessions_survive_a_command_between_two_workers(shop, monkeypatch):
     monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", 0.0)
     shop.start_worker()
-    clients = [shop.attach(timeout_s=1000 + number) for number in range(60)]
+    target = shop.attach()._client.target
+    spellings = [target._replace(directory=target.directory + "/" * n) for n in range(60)]
+    clients = [paxos_ray.Island("shop", folder_client(*spelling)) for spelling in spellings]
     for client in clients:
         client.counter("sold").increment()
     shop.stop_worker(signal.SIGKILL)
@@ -143,6 +146,7 @@ def test_the_next_attach_after_a_restore_works(shop, source):
         shop.start_worker(from_backup="backup", hold=False)
     else:
         (shop.folder / "copy").rename(shop.folder / "state")
+        shop.finish('paxos_ray.embed("shop", storage="state")')  # advances its log
         shop.start_worker()
     assert shop.attach().actors("orders")["ann"].add() == 2
     with pytest.raises(paxos_ray.IslandReplaced, match="attach again"):

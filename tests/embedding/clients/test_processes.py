@@ -80,6 +80,17 @@ def test_an_exit_waits_for_pending_calls_or_warns(served, shop):
     assert "still pending" in shop.output
 
 
+def test_a_child_of_multiprocessing_waits_for_pending_calls(served):
+    served.finish(f"""
+        import multiprocessing
+        from paxos_ray.embedding.clients import folder_client
+        folder_client.EXIT_TIMEOUT_S = {SOON_S}
+        order = paxos_ray.attach("shop", storage="state").actors("orders")["dan"]
+        multiprocessing.get_context("fork").Process(target=order.add.remote).start()
+    """)
+    assert served.attach().actors("orders")["dan"].add() == 2
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 def test_a_client_that_stops_reading_costs_the_worker_little(served):
     def peak_mb():
