@@ -9,8 +9,10 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
 from datetime import UTC, datetime, timedelta
+from itertools import takewhile
 from typing import Any
 
+from paxos_ray.citizen.apply_times import ApplyTimes
 from paxos_ray.citizen.snapshots.rows import RowSource
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.citizen.value_archiver import ValueArchiver
@@ -23,12 +25,12 @@ from paxos_ray.machines.operations import Batch, Pass, decode
 from paxos_ray.retry import Backoff
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pacer
-from paxos_ray.storage.archives.writer import ArchiveWriter
+from paxos_ray.storage.archives.writer import ArchiveWriter, is_takeover
 from paxos_ray.storage.copy_totals import PassingParts, WrongTotals
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyPosition
 from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.errors import IslandError, StorageError
-from paxos_ray.wire.urls import redact_text
+from paxos_ray.wire.urls import redact_text, redact_url
 
 log = logging.getLogger("paxos_ray")
 
@@ -50,6 +52,9 @@ STATES_PER_PERIOD = 7
 
 GAP_GRACE_S = 3.0
 """How long to wait for another citizen to write entries that this one has dropped."""
+
+MAX_VALUE_DELAY_S = 3.0
+"""How long uploads of large values may hold back the log before that raises an alarm."""
 
 _SUPERSEDED_CHECK_INTERVAL_S = 10.0  # between checks whether a later island writes the archive
 _VALUES_PER_STEP_S = 1.0  # how long one step writes large values that the archive lacks from before
@@ -103,14 +108,19 @@ class Archiver:
         values: ValueArchiver,
         state_file: OwnStateFile | None = None,
     ) -> None:
+        self.on_takeover: Callable[[], None] | None = None
+        """Called when another island takes the archive over. If set, an idle island checks too."""
         self._state_file = state_file
         self._writer, self._keep, self._lock = writer, keep, lock
         self._applied_log, self._is_on_duty, self._values = applied_log, is_on_duty, values
         self._write_lock = threading.Lock()
         self._stopped = threading.Event()
         self._top: Position | None = None  # the end of the archived log; None: to be found out
+        self._confirmed: Position | None = None  # the last position known to be restorable
         self._pending: list[Entry] = []  # the entries after `_top` that wait for the next write
         self._failures: list[FailedCalls | None] = []  # the failed calls of each
+        self._pending_times: list[datetime] = []  # when each was applied
+        self._apply_times = ApplyTimes(applied_log().replica.applied)
         self._idle = False  # whether these can wait for `IDLE_INTERVAL_S`
         self._interval_s = URL_INTERVAL_S if writer.is_remote else 0.0
         self._write_after = 0.0
@@ -129,6 +139,7 @@ class Archiver:
     def start(self) -> None:
         """Begin to write, in a thread."""
         threading.Thread(target=self._run, name="archive", daemon=True).start()
+        threading.Thread(target=self._sample_times, name="archive times", daemon=True).start()
 
     def report(self) -> dict[str, Any]:
         """The fields of `CitizenReport` on the archive. To be called with the lock held."""
@@ -138,10 +149,13 @@ class Archiver:
         up_to_date = (
             self._has_state and top is not None and top >= applied and not self._values.behind
         )
+        problems = list(self._problems.values())
+        if top is not None and top < applied and self._values.busy_s > MAX_VALUE_DELAY_S:
+            problems.append("the log is waiting for a slow upload of large values")
         return {
             "archived": top if self._has_state else None,
             "archive_lag_s": 0.0 if up_to_date else time.monotonic() - self._up_to_date_at,
-            "archive_problem": "; ".join(dict.fromkeys(self._problems.values())) or None,
+            "archive_problem": "; ".join(dict.fromkeys(problems)) or None,
         }
 
     def finish(self) -> Position:
@@ -176,7 +190,29 @@ class Archiver:
             self.finish()
         except Exception as error:  # noqa: BLE001 - the citizen's file has the entries
             why = redact_text(str(error), self._writer.url)
-            log.warning("the archive lacks the last writes until the next start: %s", why)
+            if is_takeover(error):
+                log.warning("only the island's folder has its last writes: %s", why)
+            elif not self._stopped.is_set():
+                self.warn_incomplete(why)
+
+    def warn_incomplete(self, why: str) -> None:
+        """Log what the archive is missing when the island stops. Takes no lock."""
+        applied = self._applied_log().replica.applied
+        if self._confirmed is None:
+            missing = f"the state and all writes up to position {applied}"
+        elif self._confirmed < applied:
+            missing = f"the writes after position {self._confirmed}, up to {applied}"
+        elif self._values.behind:
+            missing = "some large values"
+        else:
+            return
+        log.warning(
+            "the archive %s may be missing %s: %s. The island's folder has them, and the next "
+            "start archives them",
+            redact_url(self._writer.url),
+            missing,
+            why,
+        )
 
     def give_up(self) -> None:
         """Begin no further write."""
@@ -195,6 +231,12 @@ class Archiver:
             raise StorageError("the archive", "the island has stopped")
 
     # -- the thread --------------------------------------------------------------------------
+
+    def _sample_times(self) -> None:
+        """Runs in its own thread, because a hung store blocks the writing one."""
+        while not self._stopped.wait(INTERVAL_S):
+            with self._lock:
+                self._apply_times.sample(self._applied_log())
 
     def _run(self) -> None:
         wait_s, backoff = INTERVAL_S, Backoff(_FIRST_RETRY_DELAY_S, _MAX_RETRY_DELAY_S)
@@ -217,13 +259,19 @@ class Archiver:
                     wait_s = max(INTERVAL_S, self._interval_s if reopens else 0.0)
                 except Exception as error:  # noqa: BLE001 - the archive must go on after any
                     self._top = None
+                    if self.on_takeover is not None and is_takeover(error):
+                        self.on_takeover()
+                        return
                     self._note_problem("log", error)
                     wait_s = backoff.next_s() if on_duty else INTERVAL_S
+
+    def _clear_pending(self) -> None:
+        self._pending, self._failures, self._pending_times = [], [], []
 
     def _go_off_duty(self) -> None:
         """Forget the progress: another citizen is on duty, and continues the archive."""
         self._top, self._has_state = None, False
-        self._pending, self._failures = [], []
+        self._clear_pending()
         self._problems.clear()
         self._up_to_date_at = self._on_duty_since = time.monotonic()
 
@@ -235,6 +283,8 @@ class Archiver:
         if self._top is None:
             self._open()
             self._checked_at = now
+        if self.on_takeover is not None:
+            self._check_not_superseded(now)
         continues = self._take_new()
         due_at = self._write_after + (IDLE_INTERVAL_S if self._idle else 0.0)
         if close or not continues or now >= due_at:
@@ -256,12 +306,13 @@ class Archiver:
 
     def _open(self) -> None:
         """Find out where the archive ends."""
-        self._pending, self._failures = [], []
+        self._clear_pending()
         end = self._writer.open()
         self._values.open()
         self._has_state = end is not None
         if end is not None:
             self._top, self._span, self._state_written_at, self._log_bytes = end
+            self._confirmed = end.top
 
     def _check_span(self) -> None:
         """If files of the span were deleted, have the next step begin another one."""
@@ -281,27 +332,39 @@ class Archiver:
             if entries is None:
                 return False
             self._failures += [applied_log.failed(entry.position) for entry in entries]
+            self._apply_times.sample(applied_log)
+            self._pending_times += self._apply_times.of(entries)
         was_idle = self._idle or not self._pending
         self._idle = self._writer.is_remote and was_idle and all(map(_is_idle, entries))
         self._pending += entries
         self._values.add(entries)
         return True
 
+    def _check_not_superseded(self, now: float) -> None:
+        if now - self._checked_at > _SUPERSEDED_CHECK_INTERVAL_S:
+            self._writer.check_not_superseded()
+            self._checked_at = now
+
     def _write_pending(self, now: float, close: bool) -> None:
         """Write the pending entries. Without any, that only closes a file that is due."""
         entries = self._pending
-        if entries and now - self._checked_at > _SUPERSEDED_CHECK_INTERVAL_S:
-            self._writer.check_not_superseded()
-            self._checked_at = now
+        if entries:
+            self._check_not_superseded(now)
         with self._lock:
             level = self._applied_log().replica.level
         # Citizens below this level cannot continue a file that is in parts.
         whole_file = self._writer.is_remote and level < Feature.ARCHIVE_PARTS
-        self._writer.append(entries, self._span, self._failures, close or whole_file)
+        replayed = takewhile(lambda entry: entry.position <= self._apply_times.replayed, entries)
+        undated = max((entry.position for entry in replayed if _has_calls(entry)), default=NOTHING)
+        self._writer.append(
+            entries, self._span, self._failures, close or whole_file, self._pending_times, undated
+        )
         if entries:
             self._top, self._write_after = entries[-1].position, now + self._interval_s
+            if self._has_state:
+                self._confirmed = self._top
             self._log_bytes += sum(heft(entry.body) for entry in entries)
-            self._pending, self._failures = [], []
+            self._clear_pending()
 
     def _prune(self) -> None:
         now = time.monotonic()
@@ -390,6 +453,8 @@ class Archiver:
         else:
             self._problems.pop("state", None)
             self._has_state = self._has_state or state_write.begins_span
+            if state_write.begins_span and self._top is not None:
+                self._confirmed = self._top
             self._state_written_at = state_write.begun_at
             self._log_bytes = max(0, self._log_bytes - state_write.log_bytes)
 
@@ -426,6 +491,15 @@ def _write_rows(source: RowSource, file: _YieldingWriter, copies: list[object]) 
             raise
     file.write(END_OF_PARTS)
     return found
+
+
+def _has_calls(entry: Entry) -> bool:
+    """Whether an entry contains calls to objects."""
+    if type(entry.body) is bytes:
+        with suppress(Malformed):
+            body = decode(entry.body)
+            return isinstance(body, Batch) and bool(body.operations)
+    return False
 
 
 def _is_idle(entry: Entry) -> bool:

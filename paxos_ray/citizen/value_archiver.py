@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import datetime
 
 from paxos_ray.core import Entry
@@ -41,6 +41,13 @@ class ValueArchiver:
         self._lacking: list[Content] = []  # the coordinator will bring them, unless they are lost
         self._unavailable: set[Content] = set()  # lacking values that the others do not have either
         self._retried_at = 0.0
+        self._busy_since: float | None = None
+
+    @property
+    def busy_s(self) -> float:
+        """How long the current uploads have taken so far. Any thread may read it."""
+        since = self._busy_since
+        return 0.0 if since is None else time.monotonic() - since
 
     @property
     def behind(self) -> bool:
@@ -55,8 +62,9 @@ class ValueArchiver:
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Write the values that these entries put, before the entries themselves are written."""
-        for entry in entries:
-            for content in values_put_by(entry):
+        contents = [content for entry in entries for content in values_put_by(entry)]
+        with self._busy():
+            for content in contents:
                 self._write(content)
 
     def catch_up(self, limit_s: float) -> None:
@@ -66,13 +74,22 @@ class ValueArchiver:
             self._backlog, self._lacking = self._lacking + self._backlog, []
             self._retried_at = now
         while self._backlog and time.monotonic() - now < limit_s:
-            self._write(self._backlog[-1])
+            with self._busy():
+                self._write(self._backlog[-1])
             self._backlog.pop()
 
     def prune(self, earliest: datetime) -> None:
         """Delete the values that no moment since `earliest` needs, and look for missing ones."""
         self.open()
         self._archived.prune({content.id for content in self._referenced()}, earliest)
+
+    @contextmanager
+    def _busy(self) -> Iterator[None]:
+        self._busy_since = time.monotonic()
+        try:
+            yield
+        finally:
+            self._busy_since = None
 
     def _write(self, content: Content) -> None:
         archived = self._archived

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from datetime import datetime
 from functools import partial
 from itertools import chain, takewhile
@@ -19,11 +20,18 @@ from paxos_ray.island.backups.large_values import (
 )
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.storage.archives.layout import LOG, folders
-from paxos_ray.storage.archives.search import collected, entries_after, find_restore_point
+from paxos_ray.storage.archives.search import (
+    RestorePoint,
+    collected,
+    describe_early_end,
+    entries_after,
+    find_restore_point,
+    with_older_state,
+)
 from paxos_ray.storage.archives.values import values_in
 from paxos_ray.storage.backups.backup_file import KIND, BackupFile
 from paxos_ray.storage.backups.container import Container
-from paxos_ray.storage.backups.encryption import NO_KEYS, PrivateKeys
+from paxos_ray.storage.backups.encryption import NO_KEYS, KeyNeeded, PrivateKeys
 from paxos_ray.storage.locations import reading, url_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress
@@ -37,6 +45,8 @@ from paxos_ray.wire.events import IslandEvent, event_now
 from paxos_ray.wire.reports import InitialState
 from paxos_ray.wire.signing import Credentials, credentials_of
 from paxos_ray.wire.urls import redact_url
+
+log = logging.getLogger("paxos_ray")
 
 _BATCH_BYTES = 8 << 20  # of the log; the citizen writes its changed rows after each
 
@@ -73,10 +83,21 @@ def saved_state(
             url, "this is a backup, which has only one state, not an archive: leave `at` out"
         )
     point = find_restore_point(url, at) if is_archive else None
-    url, values_folder = (url, url + FOLDER) if point is None else (point.state.url, values_in(url))
-    with reading(url) as path, BackupFile(path, url) as file:
-        origin = credentials_of(file.backup.island, secret).under(file.republic)
-        _admit(origin, keys, KIND.name, file)
+    values_folder = url + FOLDER if point is None else values_in(url)
+    if point is not None and (warning := describe_early_end(point)):
+        log.warning("%s: %s", redact_url(url), warning)
+
+    @contextmanager
+    def checked(path: Path, file_url: str) -> Iterator[BackupFile]:
+        with BackupFile(path, file_url) as file:
+            _admit(_origin_of(file, secret), keys, KIND.name, file)
+            if is_archive or file.has_rows or underway_bytes is None:
+                # Once the citizen has used a part, it is too late to reject the file.
+                deque(_reported(file, "checked", report), maxlen=0)
+            yield file
+
+    with _intact_state(url, point, checked) as (file, point):
+        origin = _origin_of(file, secret)
 
         def following() -> Iterator[tuple[Entry, FailedCalls | None]]:
             check = partial(_admit, origin, keys, LOG)
@@ -88,9 +109,6 @@ def saved_state(
             return InitialState([], (), number, top, restoring=True, has_rows=file.has_rows)
 
         top = file.backup.position
-        if file.has_rows or underway_bytes is None:
-            # The citizen uses each part at once, so all must be known to be intact before.
-            deque(_reported(file, "checked", report), maxlen=0)
         if file.has_rows:
             top = max((entry.position for entry, _ in following()), default=top)
             batches = _in_batches(
@@ -107,6 +125,32 @@ def saved_state(
 
         with closing(_reported(file, "read", report)) as parts:
             yield SavedState(with_entries(), values_folder, parts)
+
+
+@contextmanager
+def _intact_state(
+    url: str,
+    point: RestorePoint | None,
+    checked: Callable[[Path, str], AbstractContextManager[BackupFile]],
+) -> Iterator[tuple[BackupFile, RestorePoint | None]]:
+    """Open the backup at `url`, or the newest intact state that leads to an archive's `point`."""
+    while True:
+        file_url = url if point is None else point.state.url
+        with reading(file_url) as path, ExitStack() as opened:
+            try:
+                file = opened.enter_context(checked(path, file_url))
+            except StorageError as error:
+                point = None if point is None else with_older_state(point)
+                if point is None or isinstance(error, KeyNeeded):
+                    raise
+                log.warning("%s. Restoring from an older state and the log instead", error)
+            else:
+                yield file, point
+                return
+
+
+def _origin_of(file: BackupFile, secret: str | bytes | None) -> Credentials:
+    return credentials_of(file.backup.island, secret).under(file.republic)
 
 
 def restored_event(source: str, moment: datetime | Position | None) -> IslandEvent:

@@ -3,7 +3,7 @@
 The archive has a folder for each island that has written to it: a restored or recovered island
 continues the archive of an earlier one, and so does one that has gone back to an earlier copy of
 its files. In that folder, each file is named by a position of the log, and by the time when it was
-begun:
+begun, or when its first entry was applied:
 
 * `.begin`: a backup, with which the archive begins, or begins anew after a gap.
 * `.state`: a further backup. The log continues through it without a gap.
@@ -213,7 +213,9 @@ class LogFile(Container):
         self.last = Position(*map(int, self.about["position"]))
         """The position of the last entry."""
         self.times = [(Position(*at), datetime.fromisoformat(t)) for *at, t in self.about["times"]]
-        """Time stamps: pairs of a position, and the time when the log had been written up to it."""
+        """Time stamps: pairs of a position, and the time when the log had been applied up to it."""
+        self.undated = Position(*map(int, self.about.get("undated", (0, 0))))
+        """The entries up to this position were applied at an unknown time before their stamps."""
 
     def entries(self) -> Iterator[tuple[Entry, FailedCalls | None]]:
         """The entries in order, each with its failed calls; None if these are not known. Raises
@@ -311,7 +313,7 @@ def spans_in(folder: ArchiveFolder, exact: bool = False) -> list[ArchivedSpan]:
                 top, until = state.position, state.at
                 for after, last, at in parts:
                     if complete or after <= top:
-                        top, until = max((top, until), (last, at))
+                        top, until = max((top, until), (last, max(at, state.at)))
                 about = folder.island, folder.republic
                 result.append(ArchivedSpan(*about, state.at, until, state.position, top))
     result.sort(key=lambda span: (span.first, span.since))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -10,6 +10,7 @@ from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls, FailuresByEntry
 from paxos_ray.storage.archives.layout import (
+    LOG,
     TIME_PRECISION,
     ArchiveFile,
     ArchiveFolder,
@@ -32,7 +33,8 @@ class RestorePoint(NamedTuple):
     the highest number of a government in the archive.
 
     `stateless` are log files in the same folder, and `stateless_later` in later ones, that
-    were begun before that moment, and whose span has no state."""
+    were begun before that moment, and whose span has no state. `span_files` are all files of the
+    state's span. `skipped` is a later, damaged state, which the log must at least reach."""
 
     url: str
     at: datetime | Position | None
@@ -41,6 +43,8 @@ class RestorePoint(NamedTuple):
     number: int
     stateless: list[ArchiveFile]
     stateless_later: list[ArchiveFile]
+    span_files: Sequence[ArchiveFile] = ()
+    skipped: ArchiveFile | None = None
 
 
 def find_restore_point(url: str, at: datetime | Position | None) -> RestorePoint:
@@ -64,12 +68,44 @@ def find_restore_point(url: str, at: datetime | Position | None) -> RestorePoint
         if candidates:
             if isinstance(at, datetime):
                 _check_no_gap(folder, [pair[0] for pair in listings], at)
-            return RestorePoint(url, at, *candidates[-1], number, stateless, later)
+            state, logs = candidates[-1]
+            return RestorePoint(url, at, state, logs, number, stateless, later, spans[state.span])
         later += stateless
     if earliest is None:
         raise StorageError(url, _describe_stateless(later[0]) if later else "there is no archive")
     when = f"{_format_time(earliest.at)}, at position {earliest.position}"
     raise StorageError(url, f"the archive begins later: {when}")
+
+
+def with_older_state(point: RestorePoint) -> RestorePoint | None:
+    """The same moment, reached from the span's previous state; None if there is none."""
+    older = [file for file in states(point.span_files) if file.at < point.state.at]
+    if not older:
+        return None
+    skipped = point.skipped or point.state
+    logs = [
+        file
+        for file in logs_after(older[-1], point.span_files)
+        if _is_before(file, point.at) or file.position < skipped.position
+    ]
+    return point._replace(state=older[-1], logs=logs, skipped=skipped)
+
+
+def describe_early_end(point: RestorePoint) -> str | None:
+    """A warning if the requested time is after the end of the span. The archive cannot tell an idle
+    island from one that could not reach it. Raises `StorageError`."""
+    if not isinstance(point.at, datetime):
+        return None
+    logs = read_logs(last_logs(point.span_files), last_parts_only=True)
+    times = [log.times[-1][1] for _, log in logs if isinstance(log, LogFile)]
+    end = max(times + [file.at for file in point.span_files])
+    if point.at <= end + 2 * TIME_PRECISION:
+        return None
+    return (
+        f"the archive has no entries after {_format_time(end)} for the requested time, "
+        f"{_format_time(point.at)}. If the island accepted writes in between, for example during "
+        "an outage of the store, they are not restored"
+    )
 
 
 def _check_no_gap(folder: ArchiveFolder, all_folders: list[ArchiveFolder], at: datetime) -> None:
@@ -138,6 +174,8 @@ def entries_after(
     """
     at = point.at
     stamp = 0
+    least = (point.skipped or point.state).position
+    dated_until = point.state.at
     top = reach = point.state.position  # `reach`: as far as the files lead, whatever the moment
     lost: list[tuple[ArchiveFile, str]] = []
     for file, log in read_logs(point.logs):
@@ -151,7 +189,8 @@ def entries_after(
         lost = [
             (lost_file, reason) for lost_file, reason in lost if lost_file.at > file.at
         ]  # others were replaced
-        reach, limit = max(reach, log.last), _last_position_at(log, at)
+        reach, limit = max(reach, log.last), max(least, _last_position_at(log, at))
+        dated_until = max(dated_until, log.times[-1][1])
         for entry, failed in log.entries():
             if entry.previous == top:
                 if entry.position > limit:
@@ -160,8 +199,26 @@ def entries_after(
                     _check_reached(point, top, [f"{file.url} continues with another history"])
                 top, stamp = entry.position, entry.stamp
                 yield entry, failed
+    if point.skipped is not None and top < least:
+        lost.append((point.skipped, f"{point.skipped.url} is damaged"))
+    if isinstance(at, datetime) and at > dated_until + TIME_PRECISION and not lost:
+        _check_dated(point, top, dated_until)
     if not isinstance(at, Position) or top < at:
         _check_reached(point, top, [reason for _, reason in lost])
+
+
+def _check_dated(point: RestorePoint, top: Position, dated_until: datetime) -> None:
+    """Raise `StorageError` if writes after `top` may have been applied before the moment."""
+    following = [file for file in point.span_files if file.kind == LOG and file.position == top]
+    for file, log in read_logs(following):
+        if isinstance(log, LogFile) and log.undated > top:
+            raise StorageError(
+                point.url,
+                f"this moment cannot be restored: the writes between {_format_time(dated_until)} "
+                f"and {_format_time(file.at)} were archived only after a restart, so their times "
+                f"are unknown. Restore with at='{top}' (--at {top}) for the state before them, or "
+                f"with at='{log.undated}' for the state after them",
+            )
 
 
 def _check_reached(point: RestorePoint, top: Position, lost: list[str]) -> None:

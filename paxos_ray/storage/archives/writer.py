@@ -11,7 +11,7 @@ from io import BytesIO
 from itertools import chain, zip_longest
 from typing import NamedTuple
 
-from paxos_ray.core.log import Entry
+from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.level import LEVEL
@@ -49,7 +49,7 @@ from paxos_ray.storage.backups.backup_file import KIND, about_state, value_names
 from paxos_ray.storage.backups.container import ContainerKind, ContainerWriter
 from paxos_ray.storage.backups.encryption import Encryption
 from paxos_ray.storage.backups.frames import framing_at
-from paxos_ray.storage.locations import delete, delete_drafts, write_bytes, writing
+from paxos_ray.storage.locations import delete, delete_drafts, names_in, write_bytes, writing
 from paxos_ray.storage.paths import is_url
 from paxos_ray.storage.rows import Row, row_of
 from paxos_ray.wire.codec import seal
@@ -62,6 +62,15 @@ MAX_LOG_BYTES = 1 << 20
 MAX_REMOTE_LOG_BYTES = 4 << 20
 """The size at which a log file is closed at a URL, where it is written once, and closing it costs
 several requests."""
+
+TEST_PREFIX = ".test-"
+"""Starts the names of the files with which a launch checks its access to the archive."""
+
+TAKEOVER_ADVICE = (
+    "The island keeps running, and has the only copy of its writes since the takeover. To keep "
+    "them, take a backup, shut down with archive=False (--no-archive), and start from its files or "
+    "that backup with a new archive"
+)
 
 _WRITER_ID_LENGTH = 8  # a writer's random id follows the id of the launch
 _ROW_BYTES = 64  # the approximate size of a row without its body
@@ -93,6 +102,16 @@ def next_number(all_folders: Sequence[ArchiveFolder]) -> int:
     return all_folders[-1].number + 1 if all_folders else 1
 
 
+def is_takeover(error: BaseException) -> bool:
+    """Whether this error means that another island has taken the archive over."""
+    return hasattr(error, "taken_by")
+
+
+def last_launch_in(folder: ArchiveFolder) -> str | None:
+    """The id of the last launch that wrote to this folder, if any did. Raises `StorageError`."""
+    return max((file.writer[:-_WRITER_ID_LENGTH] for file in files(folder)), default=None)
+
+
 def folder_to_continue(url: str, republic: str, launch: str, reach: Position) -> int:
     """The number of the folder that a stored island continues. Its files are from the launch
     `launch`, and their log ends at `reach`.
@@ -102,10 +121,8 @@ def folder_to_continue(url: str, republic: str, launch: str, reach: Position) ->
     copy, after which the same positions mean other entries. Raises `StorageError`."""
     all_folders = folders(url)
     if all_folders and all_folders[-1].republic == republic:
-        latest = max(
-            (file.writer[:-_WRITER_ID_LENGTH] for file in files(all_folders[-1])), default=launch
-        )
-        if latest == launch and all(span.last <= reach for span in spans_in(all_folders[-1])):
+        is_same_launch = last_launch_in(all_folders[-1]) in (launch, None)
+        if is_same_launch and all(span.last <= reach for span in spans_in(all_folders[-1])):
             return all_folders[-1].number
     return next_number(all_folders)
 
@@ -150,6 +167,8 @@ class ArchiveWriter:
         self._size = 0
         self._written = 0  # how many of the rows are in the archive
         self._times: list[tuple[Position, datetime]] = []
+        self._undated = NOTHING
+        self._named_at: datetime | None = None  # the time in the name of the last log file
 
     def open(self) -> ArchiveEnd | None:
         """Find the end of this island's archive, from which it continues. None if a new span must
@@ -200,10 +219,13 @@ class ArchiveWriter:
         own = folder_at(self.url, number, self._republic, self._island)
         if all_folders and all_folders[-1].number >= number and all_folders[-1][:2] != own[:2]:
             other = all_folders[-1]
-            raise StorageError(
+            error = StorageError(
                 self.url,
                 f"a later island writes there: {other.island!r}, with cluster id {other.republic}",
             )
+            # Clients of earlier releases could not unpickle a subclass.
+            vars(error)["taken_by"] = other.republic
+            raise error
         return all_folders[-1] if all_folders and all_folders[-1][:2] == own[:2] else own
 
     def check_not_superseded(self) -> None:
@@ -218,40 +240,64 @@ class ArchiveWriter:
         span: str,
         failures: Sequence[FailedCalls | None] = (),
         close: bool = False,
+        times: Sequence[datetime] = (),
+        undated: Position = NOTHING,
     ) -> None:
         """Add the next entries of the log to this span, with the failed calls of each, as far as
         these are known. `close` closes the file, so that no parts are left. An old file is closed
-        even if there are no entries."""
+        even if there are no entries.
+
+        `times` says when each entry was applied, by default now. The entries up to `undated` were
+        applied at some unknown time before that."""
         now = datetime.now(UTC)
+        self._undated = max(self._undated, undated)
         if self._file is not None and (
             self._file.span != span or now - self._file.at >= MAX_LOG_AGE
         ):
-            self._write(now, close=True)
-        for entry, failed in zip_longest(entries, failures):
+            self._write(close=True)
+        for entry, failed, time in zip_longest(entries, failures, times):
+            at = time or now
+            if self._file is not None and at - self._file.at >= MAX_LOG_AGE:
+                self._write(close=True)
             if self._file is None:
-                self._file = file_at(self._folder, entry.previous, now, span, self._writer, LOG)
+                at = self._unused_time(at)
+                self._file = file_at(self._folder, entry.previous, at, span, self._writer, LOG)
                 self._rows, self._failed, self._times = [], [], []
                 self._values = []
                 self._size = self._written = 0
+            self._note_time(entry.position, max(at, self._file.at))
             row = row_of(entry)
             self._rows.append(row)
             self._failed.append(failed)
             self._values.append(tuple(self._options.entry_values(entry)))
             self._size += len(row[-2]) + _ROW_BYTES + (len(dumps(failed)) if failed else 0)
             if self._size >= (MAX_REMOTE_LOG_BYTES if self.is_remote else MAX_LOG_BYTES):
-                self._write(now, close=True)
+                self._write(close=True)
         if self._file is not None:
-            self._write(now, close)
+            self._write(close)
 
-    def _write(self, now: datetime, close: bool) -> None:
+    def _unused_time(self, at: datetime) -> datetime:
+        """The time for the name of a new log file. A retry must not reuse a name, because the
+        request that timed out may still arrive."""
+        if self._named_at is not None and timedelta() <= self._named_at - at < TIME_PRECISION:
+            at = self._named_at + timedelta.resolution
+        self._named_at = at
+        return at
+
+    def _note_time(self, position: Position, at: datetime) -> None:
+        """Date the last entry, and keep about one earlier time per second."""
+        times = self._times
+        if times and (
+            at == times[-1][1] or (len(times) > 1 and at - times[-2][1] < TIME_PRECISION)
+        ):
+            times.pop()
+        times.append((position, at))
+
+    def _write(self, close: bool) -> None:
         """Write the new rows. A path gets the whole file again. A URL gets them as a part, or the
         whole file if that is to be closed."""
         file, is_new = self._file, self._written < len(self._rows)
         assert file is not None
-        if is_new:
-            if len(self._times) > 1 and now - self._times[-2][1] < TIME_PRECISION:
-                self._times.pop()  # the last entry always has a time
-            self._times.append((Position(*self._rows[-1][:2]), now))
         if close if self.is_remote else is_new:
             write_bytes(file.url, self._content(LOG_KIND, 0, file.position))
         elif is_new:
@@ -285,6 +331,8 @@ class ArchiveWriter:
         else:
             draft.write(seal((rows, failed)))  # error messages can contain user data
             about["values"] = value_names(chain.from_iterable(self._values[first:]), framing)
+        if self._undated > after:
+            about["undated"] = self._undated
         draft.finish(about, lambda text: self._sign(LOG, text))
         return content.getvalue()
 
@@ -318,6 +366,8 @@ class ArchiveWriter:
     def prune(self, keep: timedelta) -> datetime:
         """Delete the files that only moments older than `keep` need. Returns a time before all
         moments that are left."""
+        if any(name.startswith(TEST_PREFIX) for name in names_in(self.url)):
+            self._check_deletes()  # a launch may have been unable to delete its file
         limit = datetime.now(UTC) - keep
         all_folders = [(folder, files(folder)) for folder in folders(self.url)]
         begun = [
@@ -334,6 +384,13 @@ class ArchiveWriter:
             remaining += [file.at for file in states(listed) if file not in outdated]
             delete_drafts(folder.url, datetime.now(UTC) - _MAX_DRAFT_AGE)
         return min(remaining) - 2 * MAX_LOG_AGE
+
+    def _check_deletes(self) -> None:
+        try:
+            delete([f"{self.url}/{TEST_PREFIX}delete"])
+        except StorageError as error:
+            why = f"old files cannot be deleted, so it keeps growing ({error.why}). Allow deletes"
+            raise StorageError(self.url, why) from None
 
 
 def _delete(listed: Sequence[ArchiveFile]) -> None:
