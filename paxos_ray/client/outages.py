@@ -28,6 +28,11 @@ def is_awaiting_worker(island: str) -> bool:
     return any(outage.island == island and not outage.is_overdue for outage in current)
 
 
+def has_given_up(island: str) -> bool:
+    """Whether this island's worker has been down for longer than `attach` allows."""
+    return any(outage.island == island and outage.is_overdue for outage in outages.copy().values())
+
+
 def timed_out(message: str, kind: type[TimedOut] = TimedOut) -> TimedOut:
     """Build a timeout error whose message also describes the current outages."""
     descriptions = dict.fromkeys(outage.description for outage in outages.copy().values())

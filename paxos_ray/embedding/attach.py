@@ -27,8 +27,8 @@ def attach(
     With `storage`, this process becomes a client of the worker that calls `embed` with that folder.
     The client connects at its first call, so `attach` and `actors(name)` succeed even before the
     worker starts. Its handles survive forks and restarts of the worker. It cannot deploy actors or
-    stop the worker. While a test island with this name or the `paxos_island` fixture exists, its
-    calls go there instead.
+    stop the worker. While a test island exists that has this name or is unnamed, its calls
+    go there instead.
 
     Without `storage`, this returns the island that this process has embedded, or else the one on
     the connected Ray cluster. If Ray is not connected, it returns the test island.

@@ -140,7 +140,11 @@ class GroupStarts:
                 return False
             if group in self._deploying:
                 return True
-            return not (self._wants_all or group in self._postponed or self._is_quiet())
+            if self._wants_all or group in self._postponed:
+                return False
+            # Setup, such as loading a model, may precede the first class.
+            is_setting_up = not self.started and self._clock() - self._passed_at < MAX_IMPORT_S
+            return is_setting_up or not self._is_quiet()
 
     def alarms(self, groups: Collection[str]) -> dict[str, str]:
         """Alarms, by name, for those of these groups that are needed but cannot start."""

@@ -124,7 +124,8 @@ def problem_of(error: Exception, errors: Errors) -> Problem:
         detail: Any = error.detail
         text = detail if isinstance(detail, str) else to_json(detail).decode()
         return _problem(error.status_code, text)
-    is_own = isinstance(error, paxos_ray.PaxosError)
+    # A user's exception with a custom constructor arrives as an `OperationFailed`, too.
+    is_own = issubclass(getattr(type(error), "__paxos_class__", type(error)), paxos_ray.PaxosError)
     for kind in type(error).__mro__:
         # Naming `ValueError` must not publish those errors of the island that derive from it.
         if kind in errors and (not is_own or issubclass(kind, paxos_ray.PaxosError)):

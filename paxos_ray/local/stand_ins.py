@@ -7,6 +7,9 @@ from contextlib import contextmanager
 
 from paxos_ray.durable.island_actors import IslandActors
 
+DEFAULT_NAME = "test"
+"""The name of a test island that was given none."""
+
 test_islands: list[tuple[str | None, IslandActors]] = []
 
 

@@ -112,6 +112,8 @@ def test_a_client_causes_no_warning_while_the_worker_starts(island, monkeypatch,
 
 def test_a_class_is_expected_until_it_is_passed_or_the_program_is_ready(island, monkeypatch):
     hosts = island._running.hosts
+    assert hosts.may_pass_class("reports")
+    monkeypatch.setattr(group_starts, "MAX_IMPORT_S", 0)
     assert not hosts.may_pass_class("reports")
     monkeypatch.setattr(group_starts, "QUIET_S", 3_600)
     assert hosts.may_pass_class("reports")

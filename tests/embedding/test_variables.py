@@ -103,6 +103,12 @@ def test_the_class_needs_its_variables_until_they_are_dropped(island, embed):
     assert embed().actors("tills")["b"].key() == "sandbox"
 
 
+def test_a_line_can_be_removed_from_the_file(island, tmp_path, caplog):
+    (tmp_path / "short.env").write_text("TILL_KEY=live")
+    assert island.actors("tills", Till, env_file=tmp_path / "short.env")["b"].key() == "live"
+    assert "now run without TILL_REGION" in caplog.text
+
+
 def test_a_released_backup_waits_for_the_variables(island, embed, tmp_path):
     island.backup(tmp_path / "backup")
     signal_blocked_run(embed("copy", from_backup=tmp_path / "backup", hold=False))

@@ -211,8 +211,6 @@ def _serve_on_ray(
 
 
 def _serve_as_client(name: str, api: _Api, folder: str, listener: socket.socket) -> None:
-    with folders.opened(folder) as opened:  # a mistyped address gets the usual error
-        folder = str(opened.path)
     _, make_app = api.load(is_embedded=False, folder=folder)
     key = secret.current()
     app = make_app(paxos_ray.attach(name, storage=folder, secret=key), key)

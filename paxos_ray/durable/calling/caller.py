@@ -47,7 +47,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.retry import Deadline, spawn
-from paxos_ray.wire.errors import PaxosError
+from paxos_ray.wire.errors import NoQuorum, PaxosError
 
 CHECK_INTERVAL_S = 0.05
 """How often unanswered calls are checked."""
@@ -283,8 +283,11 @@ class ActorCaller:
 
     async def _ended_run(self, response: Response[Any], name: RunName) -> RunRecord:
         """A step may have its failed child retried: rule "retried children"."""
-        if response.step is None:
-            return await ended_run(self._client, *name)
+        while response.step is None:
+            try:
+                return await ended_run(self._client, *name)
+            except NoQuorum as error:  # the caller may wait again
+                response.interrupt(error)
         run = await taken_run(self._client, name, response.step)
         if run.state == FAILED:
             if (children := response.step._failed_children_on(self._client.island)) is not None:

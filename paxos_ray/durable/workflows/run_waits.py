@@ -186,9 +186,12 @@ async def _next_page(
         limit.reschedule(None if limit_s is None else began + limit_s)
         return bool(page.rows) or run.state in ENDED
 
-    with suppress(TimeoutError):
+    try:
         async with asyncio.timeout(_answer_s(limit_s)) as limit:
             return await output_of(client, name, offset, is_enough)
+    except TimeoutError:
+        if not limit.expired():
+            raise
     detail = "" if run is None else f". {describe_wait(run)}"
     raise timed_out(f"{handle!r} has emitted nothing for {limit_s:g} s; you can wait again{detail}")
 

@@ -18,7 +18,7 @@ from paxos_ray.client.home import home, home_client
 from paxos_ray.embedding.clients.worker_proxy import Target, WorkerProxy, outage_timeouts_s
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.island.island import embedded_islands
-from paxos_ray.local.stand_ins import stand_in_for, test_islands
+from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.paths import is_same
@@ -75,7 +75,9 @@ class FolderClient:
     def _current(self) -> Client:
         own = self._embedded_client() if embedded_islands else None
         if test_islands:
-            test_island = stand_in_for(self.island) or (None if own else stand_in_for(None))
+            test_island = stand_in_for(self.island)
+            if test_island is None and own is None:
+                test_island = stand_in_for(None) or stand_in_for(DEFAULT_NAME)
             if test_island is not None:
                 self._test_client = test_island._client  # noqa: SLF001
                 return self._test_client

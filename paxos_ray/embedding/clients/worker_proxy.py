@@ -24,9 +24,12 @@ from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome, Request
 from paxos_ray.embedding.owner_proxy import RESPONSE_TIMEOUT_S, OwnerProxy
 from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.ray_use import LinkWithRay, register_server
+from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.lines.line import Line
 from paxos_ray.local.server import Done
+from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.user_modules import worker_scripts
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked, StorageError
 from paxos_ray.wire.signing import Credentials
@@ -139,6 +142,10 @@ class WorkerProxy(OwnerProxy):
         def store(description: Any, error: Exception | None) -> None:
             if error is None:
                 note_about(self.client, group, description)
+            elif isinstance(error, UnknownObject):
+                log.warning(
+                    "the worker of island %r has not deployed the actors %r", self.name, group
+                )
 
         if error is None:
             ClientPort(self.client, lambda: None).read(about_query(group), store)
@@ -203,12 +210,23 @@ class WorkerProxy(OwnerProxy):
         if welcome.follows_stop:
             for group in self.client.callers.copy():
                 ActorCaller.of(self.client, group).excuse_lost_hosts()
+        worker_scripts.add(owner.command.removesuffix(".py"))
         register_server(self.name, self)
         self.client.fetch_limits()
 
     def _absence(self, owner: Owner) -> str:
-        unused = "" if owner.pid else " (none has used this folder yet)"
+        unused = "" if owner.pid else f" ({self._describe_folder()})"
         return (
             f"no worker is running island {self.name!r}{unused}: start the program that calls "
             f"paxos_ray.embed({self.name!r}, storage={str(self.directory.parent)!r})"
         )
+
+    def _describe_folder(self) -> str:
+        """Help to spot a mistyped name or folder."""
+        folder = StoredFolder(str(self.directory.parent))
+        with suppress(OSError):
+            if others := folder.islands():
+                return f"this folder has only {', '.join(map(repr, others))}"
+            if folder.is_of_one_island:
+                return f"did you mean storage={str(folder.path.parent)!r}?"
+        return "none has used this folder yet"

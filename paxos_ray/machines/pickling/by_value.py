@@ -70,6 +70,7 @@ from paxos_ray.machines.pickling.user_modules import (
     MAIN_MODULES,
     is_user_module,
     loaded_user_modules,
+    worker_scripts,
 )
 from paxos_ray.released_names import keep_names
 
@@ -640,6 +641,9 @@ def _same_class(arrived_class: type) -> type:
     siblings: list[type] = type.__subclasses__(base)  # in the order in which they were made
     for sibling in siblings:
         if sibling.__qualname__ == arrived_class.__qualname__:
+            is_in_script = sibling.__module__.rpartition(".")[2] in worker_scripts
+            if is_in_script and arrived_class.__module__ in MAIN_MODULES and is_named(sibling):
+                return sibling  # like any imported class, even if the worker has a newer version
             modules = {sibling.__module__, arrived_class.__module__}
             if len(modules) == 1 or not modules.isdisjoint(MAIN_MODULES):
                 if fingerprint(sibling) == fingerprint(arrived_class):

@@ -15,6 +15,9 @@ from types import ModuleType
 
 from paxos_ray.machines.pickling.applications import current_application
 
+worker_scripts: set[str] = set()
+"""The main scripts of the workers that this process calls, without `.py`."""
+
 MAIN_MODULES = ("__main__", "__mp_main__")
 """The names of the main program: its own, and that in a process which it has spawned."""
 

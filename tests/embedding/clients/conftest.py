@@ -5,6 +5,7 @@ import pytest
 import paxos_ray
 from paxos_ray.client.outages import outages
 from paxos_ray.embedding.clients import folder_client
+from paxos_ray.local.stand_ins import test_islands
 from tests.embedding.clients.shop import Shop
 from tests.support.soon import until
 
@@ -17,6 +18,15 @@ def shop_in(folder):
             if proxy.directory.is_relative_to(folder):  # it would keep looking for its worker
                 proxy.fail(paxos_ray.IslandShutDown("the test is over"))
         until(lambda: not outages)
+
+
+@pytest.fixture(autouse=True)
+def without_leftover_test_islands():
+    """An island that an earlier test has not shut down would receive these tests' calls."""
+    leftovers = test_islands.copy()
+    test_islands.clear()
+    yield
+    test_islands[:0] = leftovers
 
 
 @pytest.fixture

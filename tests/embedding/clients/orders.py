@@ -14,7 +14,9 @@ class Item:
 
 
 class OutOfStock(Exception):
-    pass
+    def __init__(self, item):
+        super().__init__(f"no {item.name}")
+        self.item = item
 
 
 class Order:
@@ -24,7 +26,7 @@ class Order:
         self.total += count
         return self.total
 
-    def reserve(self, item):
+    def reserve(self, item: Item):
         if item.name == "anchor":
             raise OutOfStock(item)
         return Item(item.name.upper())

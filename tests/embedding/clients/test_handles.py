@@ -22,7 +22,7 @@ def test_results_and_exceptions_have_the_clients_classes(orders):
     assert orders["ann"].reserve(Item("rope")) == Item("ROPE")
     with pytest.raises(OutOfStock) as raised:
         orders["ann"].reserve(Item("anchor"))
-    assert raised.value.args == (Item("anchor"),)
+    assert raised.value.item == Item("anchor")
 
 
 def test_a_run_with_a_large_value_can_be_followed(orders):
@@ -96,16 +96,27 @@ def test_invalid_arguments(options):
 def test_a_router_can_be_a_client(served, orders):
     app = FastAPI()
     storage = served.folder / "state"
-    app.include_router(router("orders", Order, island="shop", storage=storage, methods=["add"]))
+    app.include_router(
+        router(
+            "orders",
+            Order,
+            island="shop",
+            storage=storage,
+            methods=["add", "reserve"],
+            errors={OutOfStock: 409},
+        )
+    )
     web = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost")
     assert asyncio.run(web.post("/fay/add", json={"count": 4})).json() == 4
     assert orders["fay"].add() == 5
+    refused = asyncio.run(web.post("/fay/reserve", json={"item": {"name": "anchor"}}))
+    assert refused.status_code == 409
 
 
 def test_a_test_island_takes_over_existing_handles(served, orders):
     assert orders["gil"].add(10) == 10
-    for _ in range(2):
-        with paxos_ray.testing.island("shop") as island:
+    for name in (["shop"], []):
+        with paxos_ray.testing.island(*name) as island:
             island.actors("orders", Order)
             assert orders["gil"].add() == 1
             assert served.attach().actors("orders")["gil"].add() == 2

@@ -6,6 +6,7 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -66,14 +67,25 @@ def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
     assert not list(shop.folder.iterdir())
 
 
-def test_the_timeout_of_attach_ends_calls_that_have_none(shop):
+def test_the_timeout_of_attach_ends_calls_that_have_none(shop, monkeypatch):
+    monkeypatch.setattr(owner_proxy, "QUEUE_TIMEOUT_S", 0.1)
     order = shop.attach(timeout_s=0.1).actors("orders")["ann"]
-    with pytest.raises(paxos_ray.NoQuorum, match=NO_WORKER):
-        order.place.options(run_id="a").start(1)
+    run = shop.attach().actors("orders").run("ann", "a")
+    start = partial(order.place.options(run_id="a").start, 1)
+    for call in (start, run.result, partial(next, run.follow()), shop.attach().status):
+        with pytest.raises(paxos_ray.NoQuorum, match=NO_WORKER):
+            call()
     with pytest.raises(paxos_ray.NoQuorum, match="may still take effect"):
         order.add()
     shop.start_worker()
     assert shop.attach(timeout_s=0.1).actors("orders")["ann"].add() == 2
+
+
+def test_a_mistyped_name_or_folder_gets_a_hint(shop, embed):
+    embed()
+    for name, folder, hint in (("shp", "state", "only 'shop'"), ("shop", "state/shop", "you mean")):
+        with pytest.raises(paxos_ray.TimedOut, match=hint):
+            paxos_ray.attach(name, storage=shop.folder / folder, timeout_s=0).objects()
 
 
 @STOPS

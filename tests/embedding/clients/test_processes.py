@@ -26,6 +26,30 @@ def test_a_client_loads_neither_ray_nor_a_citizen_nor_a_host(served):
     """)
 
 
+def test_a_client_keeps_its_classes_from_another_version_of_the_workers_script(shop):
+    script = """
+        import enum
+        class Tier(enum.Enum):
+            FREE = 1
+        class Account:
+            def tier(self):
+                return Tier.FREE
+        if __name__ == "__main__":
+            island = paxos_ray.embed("shop", storage="state")
+            island.actors("accounts", Account)
+            note("ready")
+            island.serve_forever()
+    """
+    shop.write("worker.py", script)
+    shop.start("worker.py")
+    shop.await_note("ready")
+    shop.write("worker.py", script.replace("FREE = 1", "FREE = 1; PRO = 2"))
+    shop.finish("""
+        from worker import Tier
+        assert paxos_ray.attach("shop", storage="state").actors("accounts")[1].tier() is Tier.FREE
+    """)
+
+
 def test_attach_without_ray_mentions_the_folder(shop):
     assert shop.run('paxos_ray.attach("shop")').wait(SOON_S) == 1
     assert "paxos_ray.attach('shop', storage=...)" in shop.output
@@ -144,7 +168,6 @@ def test_a_container_that_shares_the_volume_can_connect(shop):
 
 
 def test_the_http_command_can_start_before_its_worker(shop):
-    (shop.folder / "state").mkdir()
     line = "http shop orders tests.embedding.clients.orders:Order --method add --port 0"
     variables = {**os.environ, "PYTHONPATH": python_path(ROOT)}
     shop.start("-m", "paxos_ray.cli", *line.split(), "--address", "state", env=variables)
