@@ -5,15 +5,16 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import glob
 import os
 import stat
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 from urllib.parse import quote
 
 from paxos_ray.storage.paths import check_lasting, is_url
@@ -21,6 +22,12 @@ from paxos_ray.storage.paths import url_of as url_of
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.urls import redact_url
+
+if TYPE_CHECKING:
+    from paxos_ray.storage.remote.requests import Request
+
+T = TypeVar("T")
+Args = TypeVarTuple("Args")
 
 SUFFIX = ".backup"
 """The suffix of the names that `new_backup_url` generates."""
@@ -31,12 +38,20 @@ _DISK_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EROFS)
 
 _TEMPORARY_COPY_FAILED = "this temporary copy cannot be written (TMPDIR chooses its directory)"
 
-_OBJECT_STORES = {
-    *("s3", "s3a", "gs", "gcs", "abfs", "abfss", "az", "oci", "ocilake", "oss", "r2", "memory"),
-}
-"""The protocols of object stores, as fsspec names them."""
-
 _READ_BATCH = 32  # files that are read from a server at a time
+
+_timeout_s = ContextVar("store_timeout_s", default=120.0)
+
+
+@contextmanager
+def store_timeout(timeout_s: float) -> Iterator[None]:
+    """Set how long this thread's operations on URLs wait for a store that does not respond. They
+    then raise `StorageError` with `errno.ETIMEDOUT`. A slow transfer can take longer."""
+    token = _timeout_s.set(timeout_s)
+    try:
+        yield
+    finally:
+        _timeout_s.reset(token)
 
 
 def source_of(place: object) -> str:
@@ -62,7 +77,7 @@ def new_backup_url(url: str, island: str) -> str:
     the path exists and is not a regular file."""
     check_lasting(url, "the backup")
     if url.endswith("/") or (not is_url(url) and os.path.isdir(url)):
-        time = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
+        time = datetime.now(UTC).strftime("%Y%m%dT%H%M%S%fZ")
         return f"{url.rstrip('/')}/{quote(island, safe=' ')}-{time}{SUFFIX}"
     if is_url(url):
         return url
@@ -100,15 +115,16 @@ def writing(url: str, final_url: Callable[[], str] | None = None) -> Iterator[Pa
     and replaces an earlier one. `final_url` may then give it another name in the same folder.
     Raises `StorageError`."""
     if "://" in url:
+        from paxos_ray.storage.remote.files import upload
+
         with _temporary_copy() as path:
             with _disk_errors(path, _TEMPORARY_COPY_FAILED):
                 yield path
             with _as_storage_error(url):
-                filesystem, remote_path = _remote(url if final_url is None else final_url())
-                filesystem.put_file(str(path), remote_path)
+                _on_server(url if final_url is None else final_url(), upload, path)
         return
     path = Path(url)
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
+    draft = path.with_name(f".{path.name}.{threading.get_native_id()}")
     with _as_storage_error(url):
         make_directory(path.parent)
         os.close(os.open(draft, os.O_CREAT | os.O_WRONLY, 0o600))
@@ -130,10 +146,11 @@ def reading(url: str) -> Iterator[Path]:
         _check_regular(url)
         yield Path(url)
         return
+    from paxos_ray.storage.remote.files import download
+
     with _temporary_copy() as path:
         with _as_storage_error(url), _disk_errors(path, _TEMPORARY_COPY_FAILED):
-            filesystem, remote_path = _remote(url)
-            filesystem.get_file(remote_path, str(path))
+            _on_server(url, download, path)
         yield path
 
 
@@ -170,15 +187,26 @@ def names_in(url: str) -> list[str]:
         if "://" not in url:
             names = os.listdir(url) if os.path.isdir(url) else []
             return sorted(name for name in names if not name.startswith("."))
-        filesystem, remote_path = _remote(url)
-        filesystem.invalidate_cache()  # others write there, too
-        try:
-            paths = filesystem.ls(remote_path, detail=False)
-        except FileNotFoundError:
-            return []
-        folder_path = remote_path.rstrip("/")
-        paths = [str(path).rstrip("/") for path in paths]
-        return sorted({path.rsplit("/", 1)[-1] for path in paths if path != folder_path})
+        from paxos_ray.storage.remote.files import list_names
+
+        return _on_server(url, list_names)
+
+
+def check_parent(url: str) -> None:
+    """Raise `StorageError` unless the bucket or the parent directory of `url` exists. This tells an
+    empty folder from a misspelled URL or a volume that is not mounted."""
+    with _as_storage_error(url):
+        if "://" in url:
+            from paxos_ray.storage.remote import files
+
+            _on_server(url, files.check_parent)
+        elif not (parent := Path(_resolve_link(url)).parent).is_dir():
+            raise StorageError(
+                url, f"the directory {str(parent)!r} does not exist. Check its name, or create it"
+            )
+        else:
+            with contextlib.suppress(FileNotFoundError):
+                os.stat(url)  # without permission, `names_in` finds nothing
 
 
 def write_bytes(url: str, content: bytes) -> None:
@@ -187,9 +215,10 @@ def write_bytes(url: str, content: bytes) -> None:
         with writing(url) as path:
             path.write_bytes(content)
         return
+    from paxos_ray.storage.remote.files import upload
+
     with _as_storage_error(url):
-        filesystem, remote_path = _remote(url)
-        filesystem.pipe_file(remote_path, content)
+        _on_server(url, upload, content)
 
 
 def read_bytes(urls: Sequence[str]) -> Iterator[bytes]:
@@ -204,45 +233,46 @@ def read_bytes(urls: Sequence[str]) -> Iterator[bytes]:
                     content = Path(url).read_bytes()
                 yield content
             continue
+        from paxos_ray.storage.remote.files import read
+
         with _as_storage_error(batch[0]):
-            filesystem, _ = _remote(batch[0])
-            paths = [_remote(url)[1] for url in batch]
-            by_path = filesystem.cat(paths)
-            contents = [by_path[path] for path in paths]
+            contents = _on_server(batch[0], read, batch)
         yield from contents
+
+
+def read_end(url: str, size: int) -> bytes:
+    """Read the last `size` bytes of a file, or all of a shorter one. Raises `StorageError`."""
+    with _as_storage_error(url):
+        if "://" in url:
+            from paxos_ray.storage.remote import files
+
+            return _on_server(url, files.read_end, size)
+        _check_regular(url)
+        with open(url, "rb") as file:
+            file.seek(max(0, os.fstat(file.fileno()).st_size - size))
+            return file.read()
 
 
 def delete(urls: Sequence[str]) -> None:
     """Delete these files, in any order, and their folders if they are empty then. Missing files are
     ignored. Raises `StorageError`."""
-    for url in urls[:1] if _deleted_together(urls[1:]) else urls:
+    if urls and "://" in urls[0]:
+        from paxos_ray.storage.remote import files
+
+        with _as_storage_error(urls[0]):
+            _on_server(urls[0], files.delete, urls)
+        return
+    for url in urls:
         with _as_storage_error(url), contextlib.suppress(FileNotFoundError):
-            if "://" in url:
-                filesystem, remote_path = _remote(url)
-                filesystem.rm_file(remote_path)
-            else:
-                os.unlink(url)
-    for folder in {os.path.dirname(url) for url in urls if "://" not in url}:
+            os.unlink(url)
+    for folder in {os.path.dirname(url) for url in urls}:
         with contextlib.suppress(OSError):
             os.rmdir(folder)
 
 
-def _deleted_together(urls: Sequence[str]) -> bool:
-    """Try to delete these files of a server with few requests. Returns whether the server has
-    accepted them. S3 does so even if deleting is forbidden, so `delete` sends one request
-    separately."""
-    if len(urls) > 1 and "://" in urls[0]:
-        with contextlib.suppress(Exception):  # not every server can, or a file is gone already
-            paths = [_remote(url)[1] for url in urls]
-            if not any(map(glob.has_magic, paths)):  # `rm` expands patterns
-                _remote(urls[0])[0].rm(paths)
-                return True
-    return False
-
-
 def delete_drafts(folder: str, before: datetime) -> None:
     """Delete the drafts that killed processes have left in this folder, if they are older than
-    `before`. A server has no drafts."""
+    `before`. An object store has no drafts."""
     if "://" not in folder and os.path.isdir(folder):
         for path in Path(folder).glob(".*"):
             with contextlib.suppress(OSError):
@@ -255,25 +285,18 @@ def check_atomic_writes(url: str) -> None:
     paths they do; other servers may show half a file."""
     if "://" not in url:
         return
+    from paxos_ray.storage.remote.files import is_object_store
+
     with _as_storage_error(url):
-        filesystem, _ = _remote(url)
-    protocols = (
-        {filesystem.protocol} if isinstance(filesystem.protocol, str) else set(filesystem.protocol)
-    )
-    if not protocols & _OBJECT_STORES:
+        is_atomic = _on_server(url, is_object_store)
+    if not is_atomic:
         raise StorageError(url, "an archive must be in an object store, such as S3, or at a path")
 
 
-def _remote(url: str) -> tuple[Any, str]:
-    """The filesystem that has this URL, and the path in it."""
-    try:
-        from fsspec.core import url_to_fs
-    except ImportError:
-        raise StorageError(
-            url, "a URL needs the package fsspec: pip install 'fsspec>=2023.1'"
-        ) from None
-    filesystem, path = url_to_fs(url)
-    return filesystem, str(path)
+def _on_server(url: str, operation: Callable[[Request, *Args], T], *args: *Args) -> T:
+    from paxos_ray.storage.remote.requests import perform
+
+    return perform(url, lambda request: operation(request, *args), _timeout_s.get())
 
 
 @contextmanager

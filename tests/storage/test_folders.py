@@ -33,6 +33,7 @@ from paxos_ray.storage.large_values import ValueFiles, is_intact
 from paxos_ray.storage.listing import browse, fault
 from paxos_ray.storage.locations import names_in, source_of, write_bytes, writing
 from paxos_ray.storage.paths import is_same, local_path
+from paxos_ray.storage.remote import requests
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.events import event_now
 from paxos_ray.wire.large_values import Content, digest_of
@@ -201,7 +202,7 @@ def test_only_citizens_of_one_island_share_its_folder(tmp_path, monkeypatch):
 
 def test_many_files_at_a_server_are_deleted_with_two_requests(monkeypatch):
     server = mock.Mock()
-    monkeypatch.setattr(locations, "_remote", lambda url: (server, url[-1]))
+    monkeypatch.setattr(requests, "resolve", lambda url: (server, url[-1]))
     locations.delete([f"memory://{name}" for name in "abc"])
     assert server.mock_calls == [mock.call.rm(["b", "c"]), mock.call.rm_file("a")]
     server.reset_mock()
@@ -226,6 +227,7 @@ def test_a_folder_whose_name_begins_with_a_tilde_is_no_home(tmp_path, monkeypatc
 
 
 def test_a_server_may_list_a_folder_among_its_own_files(monkeypatch):
-    server = mock.Mock(**{"ls.return_value": ["bucket/shop/", "bucket/shop/b/", "bucket/shop/a"]})
-    monkeypatch.setattr(locations, "_remote", lambda _: (server, "bucket/shop"))
+    server = mock.Mock(protocol="memory")
+    server.ls.return_value = ["bucket/shop/", "bucket/shop/b/", "bucket/shop/a"]
+    monkeypatch.setattr(requests, "resolve", lambda _: (server, "bucket/shop"))
     assert names_in("memory://bucket/shop") == ["a", "b"]

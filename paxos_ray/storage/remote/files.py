@@ -1,0 +1,223 @@
+"""File operations on a server, for `requests.perform`. They hide the differences between servers.
+
+fsspec's `cat`, `rm` and default `mv` expand patterns such as `a[1]`, so they must not receive a
+user's path.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import glob
+import inspect
+import math
+import posixpath
+import re
+import stat
+import time
+import uuid
+from collections.abc import Sequence
+from contextlib import suppress
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+from paxos_ray.storage.remote import requests
+from paxos_ray.storage.remote.requests import Request
+from paxos_ray.wire.errors import StorageError
+
+_OBJECT_STORES = {
+    *("s3", "s3a", "gs", "gcs", "abfs", "abfss", "az", "oci", "ocilake", "oss", "r2", "memory"),
+}
+_RENAMING_SERVERS = {"sftp", "webdav", "ftp", "smb", "hdfs", "file"}
+
+_PART_BYTES = 16 << 20
+_MAX_PARTS = 10_000  # S3's limit for one object
+_BLOCK_BYTES = 1 << 18
+
+_DRAFT_NAME = re.compile(r"\.paxos-ray-(\d+)-[0-9a-f]{32}")
+_MAX_DRAFT_AGE_S = 86_400
+
+
+def is_object_store(request: Request) -> bool:
+    """Whether the server has buckets instead of directories, and shows only complete files."""
+    return bool(request.protocols & _OBJECT_STORES)
+
+
+def list_names(request: Request) -> list[str]:
+    """List a folder. The result is empty if the path is missing or is a file."""
+    request.filesystem.invalidate_cache()  # others write there, too
+    try:
+        if not is_object_store(request) and request.call("info", request.path)["type"] == "file":
+            return []
+        paths = [str(path).strip("/") for path in request.call("ls", request.path, detail=False)]
+    except FileNotFoundError:
+        return []
+    return sorted({posixpath.basename(path) for path in paths if path != request.path.strip("/")})
+
+
+def check_parent(request: Request) -> None:
+    """Raise `StorageError` if the bucket or the parent directory does not exist."""
+    if "memory" in request.protocols:
+        return
+    if is_object_store(request):
+        kind, parent = "bucket", request.path.lstrip("/").partition("/")[0]
+    else:
+        kind, parent = "directory", posixpath.dirname(request.path.rstrip("/"))
+    request.filesystem.invalidate_cache()
+    try:
+        if "s3" in request.protocols:  # the credentials may be limited to this prefix
+            parent, prefix, _ = request.filesystem.split_path(request.path.rstrip("/") + "/")
+            request.call("call_s3", "list_objects_v2", Bucket=parent, Prefix=prefix, MaxKeys=1)
+        else:
+            request.call("info", parent)
+    except FileNotFoundError:
+        raise StorageError(
+            request.url, f"the {kind} {parent!r} does not exist. Check its name, or create it"
+        ) from None
+
+
+def read(request: Request, urls: Sequence[str]) -> list[bytes]:
+    """Read these files, concurrently if the filesystem supports it."""
+    paths = [requests.resolve(url)[1] for url in urls]
+    if not request.is_async:
+        return [_read_file(request, path) for path in paths]
+    cat_file = request.filesystem._cat_file  # noqa: SLF001 - fsspec's async API
+    options = _memory_limits(request, "cat_file")
+
+    async def read_all() -> list[bytes]:
+        return await asyncio.gather(*(cat_file(path, **options) for path in paths))
+
+    return request.run(read_all())
+
+
+def _read_file(request: Request, path: str) -> bytes:
+    if is_object_store(request):
+        return bytes(request.call("cat_file", path))
+    content = BytesIO()
+    with request.call("open", path, "rb") as file:
+        while block := file.read(_BLOCK_BYTES):
+            content.write(block)
+            request.report_progress()
+    return content.getvalue()
+
+
+def read_end(request: Request, size: int) -> bytes:
+    """Read up to `size` bytes from the end of the file."""
+    request.filesystem.invalidate_cache()
+    end = request.call("info", request.path)["size"]
+    if not end:  # servers reject an empty range
+        return b""
+    return bytes(request.call("cat_file", request.path, start=max(0, end - size), end=end))
+
+
+def download(request: Request, target: Path) -> None:
+    """Copy the file to a local path."""
+    if "sftp" in request.protocols:  # fsspec ignores the callback
+        request.filesystem.ftp.get(request.path, str(target), request.report_progress)
+    else:
+        options = _memory_limits(request, "get_file")
+        request.call("get_file", request.path, str(target), callback=_callback(request), **options)
+
+
+def upload(request: Request, source: Path | bytes) -> None:
+    """Create or replace the file: atomically, unless the server is unable to rename files."""
+    if not request.protocols & _RENAMING_SERVERS:
+        _send(request, source, request.path)
+        return
+    folder = posixpath.dirname(request.path)
+    _make_directory(request, folder)
+    if isinstance(source, Path):  # once per backup, not for each of its large values
+        _delete_old_drafts(request, folder)
+    draft = posixpath.join(folder, f".paxos-ray-{int(time.time())}-{uuid.uuid4().hex}")
+    try:
+        _send(request, source, draft)
+    except BaseException:
+        with suppress(Exception):
+            request.filesystem.rm_file(draft)
+        raise
+    try:
+        _rename(request, draft)
+    except Exception:  # noqa: BLE001 - each filesystem has its own errors
+        request.call("info", draft)  # raises if the cause was a lost connection
+        _send(request, source, request.path)  # if this fails, the draft is a complete copy
+        with suppress(Exception):
+            request.call("rm_file", draft)
+
+
+def _send(request: Request, source: Path | bytes, path: str) -> None:
+    size = source.stat().st_size if isinstance(source, Path) else len(source)
+    if request.protocols & {"sftp", "webdav"}:
+        with source.open("rb") if isinstance(source, Path) else BytesIO(source) as file:
+            if "sftp" in request.protocols:  # fsspec ignores the callback
+                request.filesystem.ftp.putfo(file, path, size, request.report_progress)
+            else:
+                options = {"callback": _callback(request), "chunk_size": _BLOCK_BYTES}
+                request.call("upload_fileobj", file, path, size=size, **options)
+    elif isinstance(source, Path):
+        options = {"callback": _callback(request), **_memory_limits(request, "put_file", size)}
+        request.call("put_file", str(source), path, sent_bytes=size, **options)
+    else:
+        options = _memory_limits(request, "pipe_file", size)
+        request.call("pipe_file", path, source, sent_bytes=size, **options)
+
+
+def _rename(request: Request, draft: str) -> None:
+    filesystem = request.filesystem
+    if "sftp" in request.protocols:
+        with suppress(OSError):  # a private file must stay private
+            filesystem.ftp.chmod(draft, stat.S_IMODE(filesystem.ftp.stat(request.path).st_mode))
+    if "webdav" in request.protocols:  # its `mv` copies, and cannot replace a file
+        request.report_progress()
+        filesystem.client.move(draft, request.path, overwrite=True)
+    else:
+        request.call("mv", draft, request.path)
+
+
+def _make_directory(request: Request, folder: str) -> None:
+    """Create the target's folder, and check that the target is not a folder itself."""
+    with suppress(FileNotFoundError, PermissionError):
+        if request.call("info", request.path)["type"] == "directory":  # WebDAV would delete it
+            raise StorageError(request.url, "it is a directory. End the URL with a slash")
+        return
+    # A concurrent upload may be creating the same directories, which can fail one try for each.
+    for _ in folder.split("/"):
+        with suppress(Exception):  # the upload reports a lasting problem
+            request.filesystem.makedirs(folder, exist_ok=True)
+            return
+
+
+def _delete_old_drafts(request: Request, folder: str) -> None:
+    """Delete what killed uploads have left, if the server permits it."""
+    with suppress(Exception):
+        for path in request.call("ls", folder, detail=False):
+            match = _DRAFT_NAME.fullmatch(posixpath.basename(path))
+            if match and time.time() - int(match[1]) > _MAX_DRAFT_AGE_S:
+                request.call("rm_file", posixpath.join(folder, match[0]))
+
+
+def delete(request: Request, urls: Sequence[str]) -> None:
+    """Delete these files with few requests, ignoring missing ones. S3 reports success for a bulk
+    delete even if it is forbidden, so one file is always deleted separately."""
+    paths = [requests.resolve(url)[1] for url in urls]
+    if len(paths) > 2 and not any(map(glob.has_magic, paths)):
+        with suppress(Exception):  # not every server can, or a file is already gone
+            request.call("rm", paths[1:])
+            del paths[1:]
+    for path in paths:
+        with suppress(FileNotFoundError):
+            request.call("rm_file", path)
+
+
+def _memory_limits(request: Request, method: str, size: int = 0) -> dict[str, Any]:
+    """Options that make s3fs hold one small part at a time instead of ten parts of 50 MiB."""
+    if "s3" not in request.protocols or not request.is_async:
+        return {}
+    options = {"chunksize": max(_PART_BYTES, math.ceil(size / _MAX_PARTS)), "max_concurrency": 1}
+    supported = inspect.signature(getattr(request.filesystem, f"_{method}")).parameters
+    return {name: value for name, value in options.items() if name in supported}
+
+
+def _callback(request: Request) -> Any:
+    from fsspec.callbacks import Callback
+
+    return Callback(hooks={"progress": request.report_progress})
