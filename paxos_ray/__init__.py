@@ -120,6 +120,8 @@ if TYPE_CHECKING:  # `lazy` imports each public name at its first use, so Ray on
     from paxos_ray.handles.typed import UnreadableValue as UnreadableValue
     from paxos_ray.handles.watch import Watch as Watch
     from paxos_ray.island.archives.access import archived as archived
+    from paxos_ray.island.backups.verification import Verification as Verification
+    from paxos_ray.island.backups.verification import verify as verify
     from paxos_ray.island.island import Island as Island
     from paxos_ray.island.launch import launch as launch
     from paxos_ray.island.launch import restore as restore

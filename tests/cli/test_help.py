@@ -36,8 +36,8 @@ ON_RAY += ["runs", "runs ls", "runs start", "runs show", "runs follow", "runs si
 ON_RAY += ["actors erase", "runs cancel", "runs retry", "runs delete"]
 ON_RAY += ["messages", "messages dead", "messages revive", "messages drop"]
 ON_RAY += ["storage", "storage ls", "storage check", "storage erase"]
-WITHOUT_RAY = ["archive", "replay", "swarm", "explore"]
-FAILING = {"demo", "deploy", "replay", "swarm", "explore", "chaos", "storage check"}
+WITHOUT_RAY = ["archive", "verify", "replay", "swarm", "explore"]
+FAILING = {"verify", "demo", "deploy", "replay", "swarm", "explore", "chaos", "storage check"}
 
 
 def codes(page: str) -> list[int]:

@@ -22,6 +22,8 @@ from tests.support.soon import SOON_S
 STORED = [path for path in sorted(HERE.glob("*.*.*/stored/*")) if path.is_dir()]
 FORMATS = [*sorted(HERE.glob("backup-*/*.backup")), *sorted(HERE.glob("state-file-*/archive"))]
 FORMATS += [path for path in sorted(HERE.glob("archive-*/*")) if path.is_dir()]
+# `test_framed.py` restores these, which need a secret.
+FORMATS = [path for path in FORMATS if path.stem not in ("plain", "encrypted")]
 
 pytestmark = [
     pytest.mark.slow,

@@ -1,15 +1,19 @@
-"""`paxos-ray backup`, `archive`, `restore` and `release`: the state of an island in a file."""
+"""`paxos-ray backup`, `archive`, `verify`, `restore` and `release`: island state in files."""
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import Annotated, Any
 
 import typer
+from rich.table import Table
 
 import paxos_ray
 from paxos_ray.cli import cluster, folders, secret
 from paxos_ray.cli.commands import islands
-from paxos_ray.cli.commands.launch_options import LaunchOptions
+from paxos_ray.cli.commands.launch_options import EncryptTo, LaunchOptions
+from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.option_groups import After
 from paxos_ray.cli.options import (
     TIMEOUT_S,
@@ -20,6 +24,15 @@ from paxos_ray.cli.options import (
     storage_directory,
 )
 from paxos_ray.cli.output.render import cell, fields_json, print_json, print_table, say, table
+
+DecryptWith = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--decrypt-with",
+        metavar="KEY_FILE",
+        help="A file with age private keys for encrypted data. Repeat it for several files.",
+    ),
+]
 
 
 def backup(
@@ -34,6 +47,7 @@ def backup(
     address: Address = None,
     timeout: Timeout = 120.0,
     as_json: Json = False,
+    encrypt_to: EncryptTo = None,
 ) -> None:
     """Write the whole state of an island to a file, while it runs.
 
@@ -41,7 +55,9 @@ def backup(
     island from it.
     """
     with cluster.running(address):
-        written = secret.attach(name).backup(target, timeout_s=timeout)
+        written = secret.attach(name).backup(
+            target, timeout_s=timeout, encrypt_to=encrypt_to or None
+        )
     url = paxos_ray.redact_url(written.url)
     if as_json:
         print_json(
@@ -62,21 +78,59 @@ def archive(
     spans = paxos_ray.archived(url)
     url = paxos_ray.redact_url(url)
     if as_json:
-        spans_json = [
-            {
-                **fields_json(span, "island", "republic", "first", "last"),
-                "since": span.since.isoformat(),
-                "until": span.until.isoformat(),
-            }
-            for span in spans
-        ]
-        print_json({"url": url, "spans": spans_json})
-        return
+        print_json({"url": url, "spans": _spans_json(spans)})
+    else:
+        print_table(f"archive {url}", _spans_table(spans), [] if spans else ["there is no archive"])
+
+
+def verify(
+    url: Annotated[
+        str, typer.Argument(metavar="URL", help="The path or URL of a backup or an archive.")
+    ],
+    decrypt_with: DecryptWith = None,
+    as_json: Json = False,
+) -> None:
+    """Read a backup or an archive completely, and report any damage.
+
+    Each row is a period that can be restored. This needs no Ray cluster and runs no code from the
+    files. Without --decrypt-with, only the ciphertext of encrypted files is checked.
+    """
+    result = secret.try_candidates(
+        lambda key: paxos_ray.verify(url, decrypt_with=decrypt_with, secret=key, progress=True)
+    )
+    url = paxos_ray.redact_url(url)
+    age_s = None if result.age is None else result.age.total_seconds()
+    if as_json:
+        fields = fields_json(result, "is_intact", "files", "ciphertext_only", "problems", "notes")
+        print_json({"url": url, "spans": _spans_json(result.spans), "age_s": age_s, **fields})
+    else:
+        latest = "Nothing can be restored."
+        if age_s is not None:
+            latest = f"The latest restorable moment is {timedelta(seconds=round(age_s))} old."
+        summary = f"Files checked: {result.files:,}. Problems: {len(result.problems) or 'none'}."
+        lines = [latest, *result.notes, summary, *result.problems]
+        print_table(f"restorable from {url}", _spans_table(result.spans), lines)
+    if not result.is_intact:
+        raise typer.Exit(Exit.WRONG)
+
+
+def _spans_json(spans: Iterable[paxos_ray.ArchivedSpan]) -> list[dict[str, Any]]:
+    return [
+        {
+            **fields_json(span, "island", "republic", "first", "last"),
+            "since": span.since.isoformat(),
+            "until": span.until.isoformat(),
+        }
+        for span in spans
+    ]
+
+
+def _spans_table(spans: Iterable[paxos_ray.ArchivedSpan]) -> Table:
     rows = table("island", "since", "until", "first", "last")
     for span in spans:
         times = [f"{t.astimezone():%Y-%m-%d %H:%M:%S}" for t in (span.since, span.until)]
         rows.add_row(*map(cell, (span.island, *times, str(span.first), str(span.last))))
-    print_table(f"archive {url}", rows, [] if spans else ["there is no archive"])
+    return rows
 
 
 def restore(
@@ -120,6 +174,7 @@ def restore(
         ),
         After("accept_loss"),
     ] = None,
+    decrypt_with: DecryptWith = None,
 ) -> None:
     """Launch an island from a backup or an archive.
 
@@ -129,6 +184,7 @@ def restore(
     arguments = options.arguments() | {
         "from_backup": source,
         "at": at,
+        "decrypt_with": decrypt_with,
         "accept_loss": accept_loss,
         "hold": hold,
         "storage": storage,

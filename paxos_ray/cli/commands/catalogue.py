@@ -200,6 +200,15 @@ _BACKUPS: Entries = {
         "Show the points in time that can be restored from an archive.",
         exits=exit_codes(on_ray=False, refused="the archive cannot be read"),
     ),
+    "verify": Command(
+        "commands.backup:verify",
+        "Read a backup or an archive completely, and report any damage.",
+        exits=exit_codes(
+            on_ray=False,
+            wrong="a file is damaged or missing, or a key is wrong",
+            refused="the backup or archive cannot be read",
+        ),
+    ),
     "storage": Group("List, check and delete stored islands.", _STORAGE),
     "recover": Command(
         "commands.recovery:recover", "Recover an island that has permanently lost its majority."

@@ -31,6 +31,15 @@ LabelSelector = Annotated[
     ),
 ]
 
+EncryptTo = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--encrypt-to",
+        metavar="PUBLIC_KEY",
+        help="Encrypt backups and archives to this age public key. Repeat it for several keys.",
+    ),
+]
+
 
 class LaunchOptions(NamedTuple):
     """The options that both commands have: see `option_groups`."""
@@ -90,6 +99,7 @@ class LaunchOptions(NamedTuple):
     ] = None
     quota: QuotaOption = None
     label_selector: LabelSelector = None
+    encrypt_to: EncryptTo = None
 
     def arguments(self) -> dict[str, Any]:
         """The keyword arguments of `paxos_ray.launch`. Raises `typer.BadParameter`."""
@@ -100,6 +110,7 @@ class LaunchOptions(NamedTuple):
             "storage_sync": self.storage_sync,
             "storage_shared": self.storage_shared,
             "archive": self.archive,
+            "encrypt_to": self.encrypt_to or None,
             "keep": timedelta(days=self.keep),
             "timeout_s": self.timeout,
             **_line_arguments(self.lines, self.ports),

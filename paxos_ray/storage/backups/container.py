@@ -183,7 +183,7 @@ class Container:
             yield content
 
     def stored_parts(self) -> Iterator[bytes]:
-        """Like `content`, but frames are neither decrypted nor decompressed."""
+        """Read and check the content without decrypting or decompressing its frames."""
         digest = sha256()
         try:
             for part in self._read_members():

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import attach, launch
+from paxos_ray import NotStored, attach, launch
+from tests.support.backup_files import description_of, new_key
 
 pytestmark = pytest.mark.slow
 
@@ -62,3 +63,30 @@ def test_an_archive_is_shown_and_restored(
     ran = program("restore", name, url, "-n", "1", "--at", span["last"], *where)
     assert ran.code == 0, ran.err
     assert attach(name).counter("visits").value() == 3
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
+def test_an_encrypted_archive_and_backup(
+    cluster: str, program: Any, name: str, tmp_path: Path
+) -> None:
+    archive, key_file, where = tmp_path / "archive", tmp_path / "key.txt", ("--address", cluster)
+    key, other_key = new_key(), new_key()
+    key_file.write_text(key.private)
+    ran = program("launch", name, "-n", 1, "--archive", archive, "--encrypt-to", key.public, *where)
+    assert ran.code == 0, ran.err
+    with pytest.warns(NotStored, match="encrypts to other keys"):
+        island = launch(name, get_if_exists=True, encrypt_to=other_key.public)
+    island.large_map("files").put("logo", b"pixels")
+    for options, recipient in ((), key), (("--encrypt-to", other_key.public), other_key):
+        assert program("backup", name, tmp_path / "backup", *options, *where).code == 0
+        assert description_of(tmp_path / "backup")["recipients"] == [recipient.public]
+    island.shutdown()
+
+    result = json.loads(program("verify", archive, "--json").out)
+    assert result["is_intact"] and result["ciphertext_only"] == result["files"]
+    assert program("verify", tmp_path / "missing").code == 4
+    ran = program("restore", name, archive, *where)
+    assert ran.code == 4 and "--decrypt-with" in ran.err
+    ran = program("restore", name, archive, "--decrypt-with", key_file, *where)
+    assert ran.code == 0, ran.err
+    assert attach(name).large_map("files").get("logo") == b"pixels"

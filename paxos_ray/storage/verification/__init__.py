@@ -1,0 +1,1 @@
+"""Checks backups and archives without unpickling them."""

@@ -1,0 +1,121 @@
+"""Checks every state and log file of an archive, and works out which spans the intact ones restore.
+The archive may be in use, so files can be joined or expire between a listing and a read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import NamedTuple
+
+from paxos_ray.core.position import Position
+from paxos_ray.storage.archives.layout import (
+    LOG,
+    ArchivedSpan,
+    ArchiveFile,
+    ArchiveFolder,
+    LogFile,
+    by_span,
+    files,
+    folders,
+    read_logs,
+    states,
+)
+from paxos_ray.storage.archives.values import values_in
+from paxos_ray.storage.backups.backup_file import BackupFile
+from paxos_ray.storage.verification.files import FileChecker
+from paxos_ray.wire.errors import StorageError
+
+
+class _LogRange(NamedTuple):
+    """Intact entries that follow the position `after` and end with `last`, at the time `until`."""
+
+    after: Position
+    last: Position
+    until: datetime
+
+
+def check_archive_files(url: str, checker: FileChecker) -> list[ArchivedSpan]:
+    """Check the whole archive. Returns its restorable spans, oldest first."""
+    checks = [_FolderCheck(folder, checker) for folder in folders(url)]
+    spans = [span for check in checks for span in check.run()]
+    checker.check_values(values_in(url))
+    for check in reversed(checks):
+        for file in check.unreachable_logs[:1]:
+            checker.add_problem(
+                file.url, "the state that this log continues is missing or still being written"
+            )
+        if check.latest_state is not None:
+            checker.check_key(check.latest_state)
+            break
+    if not spans and not checker.problems:
+        checker.add_problem(url, "the archive contains no state, so nothing can be restored")
+    return spans
+
+
+class _FolderCheck:
+    """Checks one island's folder."""
+
+    def __init__(self, folder: ArchiveFolder, checker: FileChecker) -> None:
+        self.latest_state: BackupFile | None = None
+        self.unreachable_logs: list[ArchiveFile] = []
+        """Logs without a state that continue past the last restorable position."""
+        self._folder = folder
+        self._checker = checker
+        self._intact_states: list[ArchiveFile] = []
+        self._ranges: dict[str, list[_LogRange]] = {}  # by span id
+        self._incomplete_spans: set[str] = set()  # a known cause explains their gaps
+
+    def run(self) -> list[ArchivedSpan]:
+        """Read all files and return the restorable spans."""
+        listed = files(self._folder)
+        if any(file.missing for file in listed):  # a listing is not atomic
+            listed = files(self._folder)
+        for file in sorted(listed, key=lambda file: file.at):
+            try:
+                self._check(file)
+            except StorageError:
+                if any(other.url == file.url for other in files(self._folder)):
+                    raise
+                self._incomplete_spans.add(file.span)  # it expired
+        with_states = by_span(listed)
+        spans = [span for span_id in with_states for span in self._restorable(span_id)]
+        self.unreachable_logs = [
+            file
+            for file in listed
+            if file.span not in with_states and all(file.position >= span.last for span in spans)
+        ]
+        return sorted(spans, key=lambda span: (span.first, span.since))
+
+    def _check(self, file: ArchiveFile) -> None:
+        if file.kind != LOG:
+            if (state := self._checker.check_state(file.url)) is not None:
+                self._intact_states.append(file)
+                self.latest_state = state
+            return
+        for _, log in read_logs([file]):
+            is_intact = self._checker.check_log(log, file.url, LOG)
+            if not is_intact or not isinstance(log, LogFile):
+                self._incomplete_spans.add(file.span)
+                return
+            self._ranges.setdefault(file.span, []).append(_LogRange(file.position, *log.times[-1]))
+
+    def _restorable(self, span_id: str) -> Iterator[ArchivedSpan]:
+        """Follow the log from each intact state that an earlier one does not lead to."""
+        folder = self._folder
+        ranges = sorted(self._ranges.get(span_id, ()))
+        last: Position | None = None
+        for state in states(file for file in self._intact_states if file.span == span_id):
+            if last is not None and state.position <= last:
+                continue
+            last, until = state.position, state.at
+            for log in ranges:
+                if log.after > last:
+                    if span_id not in self._incomplete_spans:
+                        why = f"no file contains the entries between {last} and {log.after}"
+                        self._checker.add_problem(folder.url, why)
+                    break
+                last, until = max((last, until), (log.last, log.until))
+            until = max(until, state.at)
+            yield ArchivedSpan(
+                folder.island, folder.republic, state.at, until, state.position, last
+            )

@@ -1,0 +1,175 @@
+"""Checks the individual files of a backup or an archive, and collects the findings."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from paxos_ray.storage.backups import value_files
+from paxos_ray.storage.backups.backup_file import KIND, BackupFile
+from paxos_ray.storage.backups.container import Container
+from paxos_ray.storage.backups.encryption import Encryption, PrivateKeys
+from paxos_ray.storage.backups.frames import FRAME_BYTES
+from paxos_ray.storage.backups.value_files import KEY_SUFFIX, key_file_of
+from paxos_ray.storage.locations import names_in, reading
+from paxos_ray.wire.errors import NotAdmitted, StorageError
+from paxos_ray.wire.events import counted
+from paxos_ray.wire.large_values import digest_of
+from paxos_ray.wire.signing import credentials_of
+
+
+class FileChecker:
+    """Reads files completely. Damage is added to `problems`, while an unreachable store raises
+    `StorageError`."""
+
+    def __init__(
+        self, keys: PrivateKeys, secret: str | bytes | None, report: Callable[[str], None]
+    ) -> None:
+        self.file_count = 0
+        self.locked_count = 0
+        """How many files could not be decrypted."""
+        self.problems: list[str] = []
+        self.notes: set[str] = set()
+        self._keys = keys
+        self._secret = secret
+        self._report = report
+        self._read_bytes = 0
+        self._needed_values: set[str] = set()
+        self._has_valid_signature = False
+        self._signature_error: NotAdmitted | None = None
+
+    def add_problem(self, url: str, why: str) -> None:
+        """Record a problem, without the credentials in the URL."""
+        self.problems.append(str(StorageError(url, why)))
+
+    def check_state(self, url: str) -> BackupFile | None:
+        """Check a backup or an archived state. Returns the closed file if it is intact."""
+        with reading(url) as path:
+            _require_readable(path, url)
+            with self._checking(), BackupFile(path, url) as file:
+                self._check_signed_file(file, url, KIND.name)
+                return file
+        return None
+
+    def check_log(self, log: Container | StorageError, url: str, purpose: str) -> bool:
+        """Check a result of `read_logs`. Returns whether it is intact."""
+        with self._checking():
+            if isinstance(log, StorageError):
+                raise log
+            self._check_signed_file(log, url, purpose)
+            return True
+        return False
+
+    def check_values(self, folder: str) -> None:
+        """Check the large values in this folder. Call it after the files that refer to them."""
+        names = set(filter(value_files.FILE_NAME.fullmatch, names_in(folder)))
+        needed = self._needed_values.union(filter(None, map(key_file_of, self._needed_values)))
+        for name in sorted(needed - names):
+            what = "the key that names large values" if KEY_SUFFIX in name else "a large value"
+            self.add_problem(folder + name, f"{what} is missing")
+        encryptions: dict[str | None, Encryption] = {}
+        for name in (name for name in names if name.endswith(KEY_SUFFIX)):
+            with suppress(StorageError):  # reported below
+                encryptions[name] = value_files.read_naming_key(folder + name, self._keys)
+        for name in sorted(names):
+            try:
+                with reading(folder + name) as path:
+                    _require_readable(path, folder + name)
+                    with self._checking():
+                        self._check_value(path, folder, name, encryptions.get(key_file_of(name)))
+            except StorageError:
+                if name in names_in(folder):  # otherwise it expired in the meantime
+                    raise
+
+    def check_key(self, latest: BackupFile) -> None:
+        """If there are private keys, one of them must decrypt the latest state."""
+        if self._keys.identities:
+            try:
+                latest.unlock(self._keys)
+            except StorageError as error:
+                self.problems.append(str(error))
+
+    def check_secret(self) -> None:
+        """Raise `NotAdmitted` if no signature was valid: the secret is wrong, not the files."""
+        if self._signature_error is not None and not self._has_valid_signature:
+            raise self._signature_error
+
+    @contextmanager
+    def _checking(self) -> Iterator[None]:
+        self.file_count += 1
+        try:
+            yield
+        except StorageError as error:
+            self.problems.append(str(error))
+
+    def _check_signed_file(self, file: Container, url: str, purpose: str) -> None:
+        self._check_signature(file, url, purpose)
+        deque(self._parts(file), maxlen=0)
+        self._needed_values.update(file.value_names)
+        if not file.is_framed:
+            self.notes.add(
+                "Files in the formats of release 0.15 and earlier do not list their large values, "
+                "so a missing value cannot be detected."
+            )
+
+    def _check_signature(self, file: Container, url: str, purpose: str) -> None:
+        if not file.proof.endswith(file.text):
+            file.fail()
+        credentials = credentials_of(str(file.about.get("island")), self._secret)
+        is_signed = file.proof != file.text
+        if not credentials.secret:
+            if is_signed:
+                self.notes.add("Signatures were not checked, because no secret was given.")
+            return
+        if not is_signed:
+            raise StorageError(url, "it is not signed. If the island has no secret, pass none")
+        try:
+            credentials.under(str(file.about.get("republic"))).verify(purpose, file.proof)
+        except NotAdmitted as error:
+            self._signature_error = error
+            raise StorageError(url, "its signature does not match the secret") from None
+        self._has_valid_signature = True
+
+    def _check_value(
+        self, path: Path, folder: str, name: str, encryption: Encryption | None
+    ) -> None:
+        if key_file_of(name) is None and not name.endswith(KEY_SUFFIX):
+            with path.open("rb") as plain:
+                parts = iter(partial(plain.read, FRAME_BYTES), b"")
+                is_intact = digest_of(self._counted(parts)) == name
+        else:
+            with Container(path, folder + name, value_files.KIND) as file:
+                digest = digest_of(self._parts(file))
+            is_intact = encryption is None or encryption.value_name(digest) == name
+        if not is_intact:
+            raise StorageError(folder + name, "the large value is damaged")
+
+    def _parts(self, file: Container) -> Iterator[bytes]:
+        """The plaintext if a key fits, and otherwise the ciphertext."""
+        if self._keys.can_decrypt(file.recipients):
+            file.unlock(self._keys)
+            return self._counted(file.content())
+        self.locked_count += 1
+        self.notes.add(
+            f"Only the ciphertext was checked for the files encrypted to "
+            f"{', '.join(file.recipients)}. To check that they can be decrypted, pass the private "
+            "key as decrypt_with (--decrypt-with)."
+        )
+        return self._counted(file.stored_parts())
+
+    def _counted(self, parts: Iterable[bytes]) -> Iterator[bytes]:
+        for part in parts:
+            self._read_bytes += len(part)
+            self._report(f"{counted(self.file_count, 'file')}, {self._read_bytes / 1e6:,.0f} MB")
+            yield part
+
+
+def _require_readable(path: Path, url: str) -> None:
+    """A file that cannot be opened is not known to be damaged, so this raises `StorageError`."""
+    try:
+        path.open("rb").close()
+    except OSError as error:
+        raise StorageError(url, f"the file cannot be read: {error.strerror}") from None
