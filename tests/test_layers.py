@@ -33,6 +33,8 @@ PUBLIC |= {"paxos_ray.island.bulk", "paxos_ray.machines.actors.schema.dependency
 PUBLIC |= {"paxos_ray.durable.checking.release"}
 # It reads env files itself, since it imports the application with their variables.
 PUBLIC |= {"paxos_ray.durable.deploy.env_files"}
+# The liveness probe of the server checks its Ray Client session.
+PUBLIC |= {"paxos_ray.island.ray_connection"}
 # Only the command reads the logs of a run.
 PUBLIC |= {"paxos_ray.island.run_logs"}
 # Only commands use the embedded island of another process.

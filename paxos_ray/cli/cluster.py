@@ -114,6 +114,11 @@ def is_named(address: str | None) -> bool:
     return address != LOCAL and bool(address or os.environ.get("RAY_ADDRESS"))
 
 
+def is_ray_client(address: str | None) -> bool:
+    """Whether the connection to this address uses Ray Client."""
+    return _effective_address(address).startswith("ray://")
+
+
 def _use(cluster: Cluster) -> None:
     global last_used
     last_used = cluster.address

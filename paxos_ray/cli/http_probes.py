@@ -41,7 +41,7 @@ class _Check:
     def _run(self, call: Future[bool]) -> None:
         try:
             call.set_result(self._function())
-        except paxos_ray.PaxosError:
+        except (paxos_ray.PaxosError, ConnectionError):  # the latter from Ray Client
             call.set_result(False)
         except Exception as error:  # noqa: BLE001 - the probes raise it
             call.set_exception(error)
@@ -58,6 +58,7 @@ class Probes:
         secret: bytes | None,
         is_embedded: bool,
         storage: str | None = None,
+        is_ray_client: bool = False,
     ) -> None:
         self._app = app
         self._island = island
@@ -65,6 +66,7 @@ class Probes:
         self._secret = secret
         self._storage = storage
         self._is_embedded = is_embedded
+        self._is_ray_client = is_ray_client
         self._checks = {"/livez": _Check(self._is_alive), "/readyz": _Check(self._is_ready)}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -77,14 +79,20 @@ class Probes:
             await self._app(scope, receive, send)
 
     def _is_alive(self) -> bool:
-        """Only a restart brings back an embedded island that has failed. On Ray it would mend
-        nothing, and could launch an empty island under the name that is about to be restored."""
+        """Only a restart brings back a failed embedded island or a lost Ray Client session. It
+        would not fix an island on Ray, and could launch an empty one just before a restore."""
+        if self._is_ray_client:
+            from paxos_ray.island.ray_connection import has_session  # imports Ray
+
+            return has_session()
         if self._is_embedded:
             self._attach()
         return True
 
     def _is_ready(self) -> bool:
         """Whether the island answers, and the group has a host. A held island has none."""
+        if self._is_ray_client and not self._is_alive():
+            return False
         return any(host.slots for host in self._attach().actors(self._group).status().hosts)
 
     def _attach(self) -> paxos_ray.Island:

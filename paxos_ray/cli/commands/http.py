@@ -159,7 +159,9 @@ class _Api(NamedTuple):
     token: bytes | None
     show_progress: bool
 
-    def load(self, is_embedded: bool, folder: str | None = None) -> tuple[Any, _MakeApp]:
+    def load(
+        self, is_embedded: bool, folder: str | None = None, is_ray_client: bool = False
+    ) -> tuple[Any, _MakeApp]:
         """Import the class. Returns it, and a function that makes the application. With a
         `folder`, the application is a client of it."""
         from paxos_ray.cli.http_probes import Probes
@@ -185,7 +187,7 @@ class _Api(NamedTuple):
                 show_progress=self.show_progress,
             )
             app = _application(routes, self.group, self.token)
-            return Probes(app, island.name, self.group, key, is_embedded, folder)
+            return Probes(app, island.name, self.group, key, is_embedded, folder, is_ray_client)
 
         return served, make_app
 
@@ -202,7 +204,8 @@ def _serve_on_ray(
     if starts_ray and storage is None:
         storage = ".paxos-ray"
     with cluster.embedded() if starts_ray else cluster.running(address):
-        served, make_app = api.load(is_embedded=False)  # only now, since the module may import Ray
+        # Only now, since the module may import Ray.
+        served, make_app = api.load(is_embedded=False, is_ray_client=cluster.is_ray_client(address))
         island = _island(name, storage, create)
         _deploy_if_missing(island, api.group, served)
         app = make_app(island, secret.current())

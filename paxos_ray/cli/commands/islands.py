@@ -14,6 +14,7 @@ import typer
 import paxos_ray
 from paxos_ray.cli import cluster, folders, local_clusters, secret
 from paxos_ray.cli.commands.launch_options import Create, LaunchOptions
+from paxos_ray.cli.commands.safe_drain import wait_until_safe
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.option_groups import After
 from paxos_ray.cli.options import (
@@ -215,8 +216,20 @@ def status(
         bool, typer.Option("--digests", help="Also show a hash of each citizen's state.")
     ] = False,
     as_json: Json = False,
+    wait_safe: Annotated[
+        bool,
+        typer.Option(
+            "--wait-safe",
+            help="First wait, up to --timeout, until the island can lose any one node. Run this "
+            "before you drain each node.",
+        ),
+    ] = False,
 ) -> None:
     """Show an island's health and last events, or list all islands."""
+    if wait_safe:
+        if name is None:
+            raise CommandError("--wait-safe needs the name of an island", Exit.USAGE)
+        folders.require_cluster(address, "--wait-safe", name)
     if name is None:
         with cluster.running(address) as ray_cluster:
             names = folders.islands()
@@ -232,7 +245,10 @@ def status(
         return
     with cluster.running(address):
         island = secret.attach(name)
-        found = island.status(digests=digests, timeout_s=timeout)
+        if wait_safe:
+            found = wait_until_safe(island, timeout, digests)
+        else:
+            found = island.status(digests=digests, timeout_s=timeout)
         if not folders.is_folder(address):
             found = _with_needed_upgrade(island, found)
     _show(found, as_json)
