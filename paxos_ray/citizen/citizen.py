@@ -519,6 +519,8 @@ class Citizen:
     def _catch_up_progress(self) -> InstallProgress | None:
         if (progress := self.snapshots.installer.progress).doing:
             return progress
+        if not self._legislator.stateful:
+            return progress._replace(doing="waits for a snapshot of the state")
         return None if self.catch_up is None else self.catch_up.progress
 
     def _adopt(self, applied_log: AppliedLog) -> None:

@@ -144,6 +144,8 @@ class StatusReporter:
             state_bytes=None if meter is None else meter.total,
             object_bytes=None if meter is None else meter.largest,
             catch_up=None if progress is None else (progress.doing, progress.read_bytes),
+            install_failures=0 if progress is None else progress.failures,
+            install_error="" if progress is None else progress.why,
             stores={
                 REGISTRY: applied_log.replica.query(REGISTRY, "messages.backlog"),
                 **applied_log.replica.query(REGISTRY, "actors"),

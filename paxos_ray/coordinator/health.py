@@ -131,7 +131,9 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     citizens = [reports[id] for id in order if id in reports]
     may_lack_hosts = report.groups if report.is_embedded else report.starting_groups
     alarms = (
+        *_foreign_file_alarms(report),
         *_stuck_alarms(citizens),
+        *_install_alarms(report),
         *_slow_alarms(report),
         *_divergence_alarms(report),
         *_quota_alarms(island, report),
@@ -170,6 +172,35 @@ def _with_address(line: str, folder: str) -> str:
         return f"`{options} --address {shlex.quote(folder)}{separator}{rest}`"
 
     return re.sub("`(paxos-ray [^`]+)`", complete, line)
+
+
+def _foreign_file_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """An alarm for each node that has files of another island with this name."""
+    for node in report.nodes:
+        if node.id in report.foreign_files:
+            line = (
+                f"the node at {node.address} has files of another island with this name, such as "
+                f"{report.foreign_files[node.id]}. This island may have been created while that "
+                "node was away, without that data. Move the files of the island that you do not "
+                "want out of the directory, or the next launch fails. If that is this island, shut "
+                "it down first"
+            )
+            yield f"the files of another island on the node at {node.address}", line
+
+
+def _install_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """An alarm for each returning citizen that fails to install the state. Unlike a newcomer, it
+    still counts as a replica."""
+    government = report.progress.government
+    acclimated = () if government is None else government.acclimated
+    for citizen in report.citizen_reports:
+        if citizen.install_failures and citizen.id in acclimated:
+            line = (
+                f"the replica {citizen.id} has returned, but cannot install the state: "
+                f"{citizen.install_error}. It is replaced if this continues. Check the disk and "
+                f"the memory of the node at {citizen.address}"
+            )
+            yield f"the missing state of {citizen.id}", line
 
 
 def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:

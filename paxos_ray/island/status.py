@@ -242,6 +242,8 @@ class IslandStatus:
 
     - A citizen is much slower than the others, because of its disk, its processor or its network.
     - A citizen could not start again from its file. The alarm lasts an hour.
+    - A citizen has returned after an absence, and fails to install the state.
+    - A node has files of another island with this name, in the same `storage`.
     - The state has reached 80 % of the quota.
     - A node or its container has less memory left than the citizens use there. After you delete
       data, a citizen's process may keep the freed memory until `Island.renew` replaces it.

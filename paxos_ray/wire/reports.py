@@ -156,7 +156,7 @@ class CitizenReport(NamedTuple):
     messages to objects under an empty name. These are plain values, which any release can read.
 
     `catch_up` has the `doing` and `read_bytes` of its `InstallProgress`, while it reads a kept log
-    or installs a state."""
+    or waits for or installs a state."""
 
     id: str
     pid: int
@@ -207,6 +207,8 @@ class CitizenReport(NamedTuple):
     scanned_at: float | None = None
     sync_s: float | None = None
     lacks_page_sums: bool = False
+    install_failures: int = 0  # since it lost its state
+    install_error: str = ""  # of the last failure
 
 
 class SlowCitizen(NamedTuple):
@@ -299,6 +301,7 @@ class IslandReport:
     is_embedded: bool = False
     is_visited: bool = False  # whether only a command has opened the embedded island
     program_alarms: dict[str, str] = field(default_factory=dict)  # of an embedded island, by name
+    foreign_files: dict[str, str] = field(default_factory=dict)  # one path, by node id
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -78,7 +78,7 @@ class Pair:
     def send_gap(self) -> Any:
         """Returns the reply, when the attempt that the request has begun is over."""
         reply = unseal(self.b.receive(seal(self.gap)))
-        until(lambda: self.b.portray(False).catch_up is None)
+        until(lambda: self.b.citizen.catch_up.progress is None)
         return reply
 
     def restart_b(self) -> None:
@@ -154,6 +154,7 @@ def test_a_small_state_is_given_up_at_once(pair: Pair) -> None:
     pair.b.citizen.persistence.disk.kept_log.limit = 0
     assert isinstance(pair.send_gap(), Received)
     assert not pair.b.testify(None).stateful
+    assert pair.b.portray(False).catch_up == ("waits for a snapshot of the state", 0)
 
 
 def test_a_reply_with_a_gap_counts_as_lost(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,8 +11,8 @@ ABOUT_THE_ISLAND = {"stores", "is_held", "quota_bytes", "is_full", "state_bytes"
 
 
 def test_each_reported_field_reaches_users():
-    in_underway = {"catch_up"}
-    assert set(CitizenReport._fields) == {*REPORTED.values(), *ABOUT_THE_ISLAND, *in_underway}
+    in_messages = {"catch_up", "install_failures", "install_error"}
+    assert set(CitizenReport._fields) == {*REPORTED.values(), *ABOUT_THE_ISLAND, *in_messages}
 
 
 def test_each_reported_field_has_the_same_type_in_the_status_and_is_explained_there():

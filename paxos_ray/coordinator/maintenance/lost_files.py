@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from ray.exceptions import RayError
 
+from paxos_ray.coordinator.maintenance.foreign_files import ForeignFiles
 from paxos_ray.coordinator.maintenance.large_values import LargeValueRepair
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.stored_files import TASK_LIMIT_S, run_on_node
@@ -22,16 +23,24 @@ INTERVAL_S = 1.0
 
 
 async def delete_lost_files(
-    router: Router, membership: Membership, values: LargeValueRepair, is_new: Callable[[], bool]
+    router: Router,
+    membership: Membership,
+    values: LargeValueRepair,
+    is_new: Callable[[], bool],
+    foreign_files: ForeignFiles,
 ) -> None:
     """Run for ever: sweep the directory on all nodes whenever citizens or nodes have changed, and
     the island is complete again. While a large value is lost, all copies of values are kept.
-    `is_new` says whether this process has founded the island, so that nothing is left of others."""
+    `is_new` says whether this process has founded the island, so that nothing is left of others.
+
+    `foreign_files` are checked in the same loop, because a sweep skips files that are open."""
     storage, seen_changes = router.settings.storage, -1
     known_ids: set[str] = set()
     swept: object = None
     while storage is not None:
         seen_changes = await router.changed.wait(seen_changes, INTERVAL_S)
+        if router.government is not None:
+            await foreign_files.check(membership.nodes.all, storage)
         government = router.government
         if government is None:
             continue

@@ -17,7 +17,7 @@ from paxos_ray.citizen.recovery import precedes
 from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.disks import Disks
-from paxos_ray.coordinator.membership.joining import Joining
+from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S, list_files, start_again
@@ -56,6 +56,7 @@ class Membership:
         self._router = router
         self._leaving: dict[str, str] = {}  # id -> why it leaves
         self._to_renew: dict[str, None] = {}  # the citizens to replace, one after the other
+        self._failed: set[str] = set()  # they have returned, but cannot install the state
         self._moving: str | None = None  # it leaves when another citizen has joined in its place
         self._alive: dict[str, str] = {}  # the node of each living citizen
         # For each citizen to be replaced, the latest first: with how many others it shared a node.
@@ -149,7 +150,7 @@ class Membership:
 
     def _is_complete(self) -> bool:
         government = self._router.government
-        if government is None or self.joining.pending or self._leaving:
+        if government is None or self.joining.pending or self._leaving or self._failed:
             return False
         members = [self._router.members.get(id) for id in government.citizens]
         return (
@@ -212,6 +213,9 @@ class Membership:
             await self._restart_voters(government)
         alive = [id for id in _seniority(government) if id in router.members]
         alive = [id for id in alive if id not in self._leaving and self._is_alive(id)]
+        self._failed.intersection_update(government.citizens)
+        alive = [id for id in alive if id not in self._failed]
+        self._remove_failed(government, alive)
         if not self._alive:
             self._inherit_vacancies(government, alive)
         self._note_losses(alive, now)
@@ -240,6 +244,18 @@ class Membership:
             self._leave(leaving, "is being removed")
         if self.shaped:
             self._end_predecessors()
+
+    def _remove_failed(self, government: Government, alive: list[str]) -> None:
+        """Remove a citizen that cannot install the state, once its replacement has it. Unlike a
+        newcomer it is not stopped immediately, because its log and its vote may still be needed."""
+        members = self._router.members
+        failed = self._failed & members.keys()
+        if failed and not self._leaving:
+            ready = [id for id in alive if id in government.acclimated and members[id].able]
+            if len(ready) >= self.target.citizens:
+                id = min(failed)
+                self._router.narrator.leaving[id] = "because it could not install the state"
+                self._leave(id, "is being removed, since it cannot install the state")
 
     async def _pass_lead_to_staying(self, government: Government, alive: list[str]) -> bool:
         """If the leader is to leave, ask it to hand over while there are still other voters.
@@ -356,7 +372,7 @@ class Membership:
             await self.nodes.refresh()
         seats = self._router.settings.seats(self.target.citizens)
         for launched in range(self._granted(min(missing, MAX_STARTING - joining.starting))):
-            leaving = {*self._leaving, self._moving}
+            leaving = {*self._leaving, *self._failed, self._moving}
             staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
             place = missing - launched - 1
             may_share = self._vacancies[place] if place < len(self._vacancies) else None
@@ -442,7 +458,20 @@ class Membership:
         return member.introduction is None or not self._router.has(member)
 
     def on_report(self, report: IslandReport) -> None:
-        """Note the size of the citizens' files."""
+        """Note the size of the citizens' files, and the citizens that keep failing to install the
+        state after an absence. `Joining` watches newcomers."""
+        government = self._router.government
+        acclimated = () if government is None else government.acclimated
+        for citizen in report.citizen_reports:
+            id = citizen.id
+            if citizen.catch_up is None:
+                self._failed.discard(id)
+            elif citizen.install_failures >= MAX_INSTALL_FAILURES:
+                if id in acclimated and id not in self._failed:
+                    self._failed.add(id)
+                    self.joining.record_error(
+                        f"{id} could not install the state: {citizen.install_error}"
+                    )
         self._disks.on_report(report)
         sizes = (citizen.storage_bytes or 0 for citizen in report.citizen_reports)
         self._file_bytes = max(sizes, default=self._file_bytes)

@@ -1,0 +1,97 @@
+"""Finds files of another island with this island's name.
+
+They appear when an island is created or restored while the nodes of its predecessor are away. They
+may hold the data that users expect, and they make the next launch fail."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.membership.stored_files import TASK_LIMIT_S, run_on_node
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.retry import Deadline
+from paxos_ray.storage.file import citizen_id_of, file_name
+from paxos_ray.storage.inventory import describe_file
+from paxos_ray.storage.listing import browse
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.reports import Node
+from paxos_ray.wire.signing import root_of
+
+log = logging.getLogger("paxos_ray")
+
+CHECK_INTERVAL_S = 5.0
+RETRY_DELAY_S = 60.0
+
+
+class ForeignFiles:
+    """Checks each node once, and again for as long as it has such files or cannot be checked."""
+
+    def __init__(self, router: Router) -> None:
+        self.found: dict[str, str] = {}
+        """The path of one such file, by node id."""
+        self._router = router
+        self._clean: set[str] = set()
+        self._retries: dict[str, Deadline] = {}
+        self._next_check = Deadline(CHECK_INTERVAL_S)
+        self._opening = asyncio.Lock()  # nodes may share a disk, and opening a file locks it
+
+    async def check(self, nodes: Sequence[Node], directory: str) -> None:
+        """Update `found`, if a check is due."""
+        if not self._next_check.expired:
+            return
+        ids = {node.id for node in nodes}
+        self._clean &= ids
+        self._retries = {id: retry for id, retry in self._retries.items() if not retry.expired}
+        self.found = {id: path for id, path in self.found.items() if id in ids}
+        due = ids - self._clean - self._retries.keys()
+        await asyncio.gather(*(self._check_node(id, Path(directory)) for id in due))
+        self._next_check = Deadline(CHECK_INTERVAL_S)
+
+    async def _check_node(self, node: str, directory: Path) -> None:
+        try:
+            path = await self._find(node, directory)
+        except (RayError, OSError) as error:
+            log.info("%s on node %s could not be checked: %s", directory, node[:8], error)
+            self._retries[node] = Deadline(RETRY_DELAY_S)
+            return
+        if path is None:
+            self.found.pop(node, None)
+            self._clean.add(node)
+        else:
+            self.found[node] = path
+
+    async def _find(self, node: str, directory: Path) -> str | None:
+        # List without opening: a starting citizen must not find its own file locked.
+        name = directory.name
+        listings = await _run(node, browse, str(directory.parent), name, (name,))
+        paths = [file.path for listing in listings.values() for file in listing.citizens]
+        if self.found.get(node) in paths:
+            return self.found[node]
+        for path in paths:
+            if self._belongs_to_member(path):
+                continue
+            async with self._opening:
+                file = await _run(node, describe_file, Path(path))
+            if file.used:
+                raise StorageError(path, file.problem)
+            if file.governments and root_of(file.republic) != root_of(self._router.republic):
+                return str(path)
+        return None
+
+    def _belongs_to_member(self, path: str) -> bool:
+        """Each island has a founder with the same id, so the incarnation counts too."""
+        id, government = citizen_id_of(path), self._router.government
+        if government is not None and id in government.citizens:
+            return Path(path).name == file_name(id, government.citizens[id].cookie)
+        return id in self._router.members
+
+
+async def _run(node: str, function: Any, *arguments: Any) -> Any:
+    task = await asyncio.to_thread(run_on_node, node, function, *arguments)
+    return await asyncio.wait_for(task, TASK_LIMIT_S)
