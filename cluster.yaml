@@ -32,9 +32,11 @@ provider:
   # Ray launches a node in the first zone that has room for it, so this list alone does not spread
   # the nodes. Instead, each node type for citizens has its own subnet below, and so its own zone.
   availability_zone: us-west-2a,us-west-2b,us-west-2c
-  # With true, `ray down` stops the machines and keeps their disks, and the next `ray up` starts them
-  # again. Islands that are stored on these disks (docs/storage.md) then survive it.
-  cache_stopped_nodes: false
+  # Keep this true. The autoscaler gives up every machine whose raylet is dead, as after a reboot.
+  # With true, it stops the machine and later restarts it with its disk. With false, it terminates
+  # the machine. Stopped machines are reused only while their `node_config` and `auth` are
+  # unchanged, so read docs/deployment.md, "Keeping the disks", before you edit those.
+  cache_stopped_nodes: true
 
 auth:
   ssh_user: ubuntu
@@ -48,6 +50,8 @@ available_node_types:
     resources: { "CPU": 0 }
     node_config:
       InstanceType: m7i.large
+      # For an archive in S3: a role that may pass the workers' role to them.
+      # IamInstanceProfile: { Name: paxos-ray-head }
       # Canonical's Ubuntu LTS for us-west-2. Images differ by region and become outdated: take the
       # current one for your region from https://cloud-images.ubuntu.com/locator/ec2/.
       ImageId: &image ami-0aff18ec83b712f05
@@ -67,7 +71,13 @@ available_node_types:
     node_config:
       InstanceType: m7i.large
       ImageId: *image
-      BlockDeviceMappings: *disk
+      BlockDeviceMappings: &kept_disk
+        - DeviceName: /dev/sda1
+          # The files of stored islands survive even if the machine is terminated.
+          Ebs: { VolumeSize: 40, VolumeType: gp3, DeleteOnTermination: false }
+      # For an archive in S3, uncomment this in all three citizen types before the first `ray up`.
+      # See docs/deployment.md, "Access to an S3 archive".
+      # IamInstanceProfile: { Name: paxos-ray-worker }
       SubnetIds: [subnet-0000000000000000a]
 
   citizen.b:
@@ -78,7 +88,8 @@ available_node_types:
     node_config:
       InstanceType: m6a.large
       ImageId: *image
-      BlockDeviceMappings: *disk
+      BlockDeviceMappings: *kept_disk
+      # IamInstanceProfile: { Name: paxos-ray-worker }
       SubnetIds: [subnet-0000000000000000b]
 
   citizen.c:
@@ -89,7 +100,8 @@ available_node_types:
     node_config:
       InstanceType: m7i.large
       ImageId: *image
-      BlockDeviceMappings: *disk
+      BlockDeviceMappings: *kept_disk
+      # IamInstanceProfile: { Name: paxos-ray-worker }
       SubnetIds: [subnet-0000000000000000c]
 
   # Spot machines, which can be lost at any time. They are for tasks and detached steps. Islands
@@ -155,12 +167,12 @@ setup_commands:
     { test "$(~/venv/bin/python -V 2>&1)" = "Python $PYTHON" ||
     ~/.local/bin/uv venv --clear --python $PYTHON ~/venv; } &&
     ~/.local/bin/uv pip install -p ~/venv/bin/python --reinstall-package paxos-ray
-    ~/paxos_ray "ray[default]==$RAY"
+    "$HOME/paxos_ray[http,archive]" "s3fs>=2025.3" "ray[default]==$RAY"
   - grep -qs venv/bin ~/.bashrc || sed -i '1i export PATH=$HOME/venv/bin:$PATH' ~/.bashrc
 
 head_setup_commands:
-  # The autoscaler on the head starts the other nodes.
-  - ~/.local/bin/uv pip install -p ~/venv/bin/python boto3
+  # The autoscaler on the head starts the other nodes. Its boto3 must be compatible with s3fs.
+  - ~/.local/bin/uv pip install -p ~/venv/bin/python boto3 "s3fs>=2025.3"
 
 # RAY_AUTH_MODE is also set for each command, so that a shell that does not read .bashrc cannot
 # start a node without authentication.

@@ -3,7 +3,8 @@
 # KubeRay 1.6 or newer. Before the first `kubectl apply -f docs/kuberay.yaml`:
 #     kubectl create secret generic paxos-ray-token --from-literal=auth_token="$(openssl rand -hex 32)"
 #     kubectl create secret generic paxos-ray-redis --from-literal=password=…
-# and below the image, one that has this package in it, and the address of a Redis that is backed up.
+#     kubectl create secret generic shop-settings --from-env-file=.env
+# and below the image (see kuberay.Dockerfile), and the address of a Redis that is backed up.
 
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -48,14 +49,19 @@ spec:
               - { name: gcs-server, containerPort: 6379 }
               - { name: dashboard, containerPort: 8265 }
               - { name: client, containerPort: 10001 }
-            env: &env
+            # The application's settings, which `paxos-ray deploy --env` passes to the hosts.
+            envFrom:
+              - secretRef: { name: shop-settings, optional: true }
+            env:
               # Who cannot reach the head waits for ten minutes before it gives up.
-              - name: RAY_gcs_rpc_server_reconnect_timeout_s
+              - &reconnect
+                name: RAY_gcs_rpc_server_reconnect_timeout_s
                 value: "600"
               # Becomes the node's label ray.io/availability-zone, by which citizens spread. Kubernetes
               # 1.35 copies it from the node to the pod; before that, give the pods of a zone a
               # group of their own and write the zone here.
-              - name: RAY_NODE_ZONE
+              - &zone
+                name: RAY_NODE_ZONE
                 valueFrom:
                   fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
 
@@ -83,9 +89,9 @@ spec:
               maxSkew: 1
               whenUnsatisfiable: DoNotSchedule
               labelSelector: *citizens
-          # On SIGTERM, `ray start --block` drains its node for 30 s, so that a citizen can move
-          # first. Otherwise the citizen is replaced afterwards.
-          terminationGracePeriodSeconds: 60
+          # On SIGTERM, Ray drains the node so that its citizen and hosts can move first. Allow enough
+          # time to copy the state, and change Ray's drain timeout below along with this.
+          terminationGracePeriodSeconds: &grace 300
           # For islands that are stored (docs/storage.md) with storage="/islands", remove the `#` at
           # the beginning of lines. The directory is on the disk of the machine, and stays when the
           # pod ends. Some clusters forbid such volumes. Every group that the island may use needs it;
@@ -103,7 +109,12 @@ spec:
             - name: ray-worker
 #              volumeMounts: [{ name: islands, mountPath: /islands }]
               image: *image
-              env: *env
+              env: &env
+                - *reconnect
+                - *zone
+                # Just under the grace period. By default, Ray stops the node after 30 s.
+                - name: RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S
+                  value: "290"
               resources:
                 limits: { cpu: "2", memory: 8Gi }
                 requests: { cpu: "2", memory: 8Gi }
@@ -117,6 +128,7 @@ spec:
       rayStartParams: {}
       template:
         spec:
+          terminationGracePeriodSeconds: *grace
           shareProcessNamespace: true # so that orphaned processes are reaped
 #          volumes: *volumes
 #          initContainers: *owner
@@ -141,6 +153,7 @@ spec:
       rayStartParams: {}
       template:
         spec:
+          terminationGracePeriodSeconds: *grace
           shareProcessNamespace: true # so that orphaned processes are reaped
 #          volumes: *volumes
 #          initContainers: *owner

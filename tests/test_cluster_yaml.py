@@ -106,8 +106,16 @@ def test_every_node_gets_the_files_for_the_installation(config: Config) -> None:
     needed = {"pyproject.toml", project["project"]["readme"], *project["project"]["license-files"]}
     assert mounted.keys() == {*needed, *wheel}
     assert any(
-        "pip install" in each and "~/paxos_ray " in each for each in config["setup_commands"]
+        "pip install" in each and "$HOME/paxos_ray[" in each for each in config["setup_commands"]
     )
+
+
+def test_the_head_and_the_citizens_can_get_roles_for_an_archive() -> None:
+    config = validated(yaml.safe_load(FILE.read_text().replace("# IamInstance", "IamInstance")))
+    guide = (FILE.parent / "docs/deployment.md").read_text()
+    for name, kind in config["available_node_types"].items():
+        if name == "head" or kind["labels"].get("pool") == "island":
+            assert f"`{kind['node_config']['IamInstanceProfile']['Name']}`" in guide
 
 
 def shell(command: str, home: Path) -> None:
@@ -139,7 +147,7 @@ def test_all_nodes_have_the_same_python_and_ray(config: Config, tmp_path: Path) 
         (tmp_path / program).chmod(0o755)
     shell(install, tmp_path)
     (packages,) = commands.read_text().splitlines()
-    assert packages.endswith(f"{tmp_path}/paxos_ray ray[default]=={ray}")
+    assert packages.endswith(f"{tmp_path}/paxos_ray[http,archive] s3fs>=2025.3 ray[default]=={ray}")
     (tmp_path / "venv/bin/python").write_text("#!/bin/sh\necho Python 3.11.0\n")
     shell(install, tmp_path)
     assert commands.read_text().splitlines() == [

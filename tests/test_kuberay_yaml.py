@@ -17,6 +17,7 @@ from typing import Annotated, Any, Literal
 
 import pytest
 import ray
+import typer
 import yaml
 from packaging.requirements import Requirement
 from packaging.version import Version
@@ -25,6 +26,9 @@ from pydantic.alias_generators import to_camel
 from ray._private.resource_and_label_spec import ResourceAndLabelSpec
 from ray.autoscaler._private.kuberay import autoscaling_config
 
+from paxos_ray.cli import http_probes
+from paxos_ray.cli.app import app
+from paxos_ray.cli.commands.http import TOKEN
 from paxos_ray.wire.labels import ZONE
 
 FILE = Path(__file__).resolve().parent.parent / "docs" / "kuberay.yaml"
@@ -86,12 +90,22 @@ class Mount(Model):
     mount_path: Annotated[str, Field(pattern="^/")]
 
 
+class SecretRef(Model):
+    name: Name
+    optional: bool = False
+
+
+class VariableSource(Model):
+    secret_ref: SecretRef
+
+
 class Container(Model):
     name: Name
     image: str
     resources: Resources
     ports: list[Port] = []
     env: list[Variable] = []
+    env_from: list[VariableSource] = []
     volume_mounts: list[Mount] = []
 
 
@@ -364,3 +378,43 @@ def test_a_broken_copy_is_refused(
     breaks(broken)
     with pytest.raises(ValidationError, match=says):
         RayCluster.model_validate(broken)
+
+
+def test_ray_drains_a_pod_for_nearly_all_of_its_grace_period(spec: Spec) -> None:
+    variable = "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"
+    if Version(ray.__version__) >= Version(spec.ray_version):
+        assert hasattr(ray._private.ray_constants, variable)
+    for group in spec.worker_group_specs:
+        pod = group.template.spec
+        variables = {each.name: each.value for each in pod.containers[0].env}
+        assert 0 < pod.termination_grace_period_seconds - int(variables.get(variable) or 30) <= 10
+
+
+def test_the_web_servers_fit_the_cluster_and_the_command(config: Config, spec: Spec) -> None:
+    deployment, service = yaml.safe_load_all(FILE.with_name("kuberay-web.yaml").read_text())
+    template = deployment["spec"]["template"]
+    assert service["spec"]["selector"] == template["metadata"]["labels"]
+    (web,) = template["spec"]["containers"]
+    program: Any = typer.main.get_command(app)
+    _, name, *words = *web.pop("command"), *web.pop("args")
+    options = program.commands[name].make_context(name, words, **program.context_settings).params
+    assert options["storage"] is None
+    assert options["address"] == f"ray://{config['metadata']['name']}-head-svc:10001"
+    for kind, path in {"startup": "/livez", "liveness": "/livez", "readiness": "/readyz"}.items():
+        probe = web.pop(f"{kind}Probe")
+        assert probe["httpGet"] == {"path": path, "port": web["ports"][0]["name"]}
+        assert probe["timeoutSeconds"] > http_probes.TIMEOUT_S
+    container = Container.model_validate(web)
+    assert container.ports[0].container_port == options["port"]
+    assert container.image == spec.head_group_spec.template.spec.containers[0].image
+    variables = {variable["name"]: variable.get("valueFrom") for variable in web["env"]}
+    assert variables["RAY_AUTH_TOKEN"]["secretKeyRef"]["name"] == spec.auth_options.secret_name
+    assert TOKEN in variables
+
+
+def test_the_image_has_the_clusters_ray_and_the_extras(spec: Spec) -> None:
+    text = FILE.with_name("kuberay.Dockerfile").read_text()
+    assert f"FROM rayproject/ray:{spec.ray_version}-" in text
+    assert "[http,archive" in text
+    sources = " ".join(re.findall(r"^COPY --chown=ray (.*) \S+$", text, re.MULTILINE)).split()
+    assert {(FILE.parent.parent / source).exists() for source in sources} == {True}

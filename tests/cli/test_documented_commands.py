@@ -37,6 +37,7 @@ NOT_RUN = {
     "deploy": "it needs the reader's module; tests/cli/commands/test_deploy.py",
     "http": "it serves until Ctrl-C; tests/http/test_guide.py",
     "runs check": "it needs the reader's module; tests/cli/commands/test_run_check.py",
+    "status .*--wait-safe": "it needs three nodes; tests/cli/commands/test_wait_safe.py",
     "scale shop n": "n stands for a number",
 }
 """Patterns for the beginning of a command, with the reason and any test of a similar command."""

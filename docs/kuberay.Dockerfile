@@ -1,0 +1,13 @@
+# One image for the pods of kuberay.yaml and kuberay-web.yaml. From the root of this checkout:
+#     docker build -f docs/kuberay.Dockerfile -t registry.example.com/paxos-ray:0.1 .
+FROM rayproject/ray:2.60.0-py311
+
+COPY --chown=ray pyproject.toml README.md LICENSE /tmp/paxos_ray/
+COPY --chown=ray paxos_ray /tmp/paxos_ray/paxos_ray
+# boto3 is listed so that pip picks a version that is compatible with s3fs.
+RUN pip install --no-cache-dir "/tmp/paxos_ray[http,archive]" "s3fs>=2025.3" boto3
+
+# Replace this example with your application. The web server imports its class.
+COPY --chown=ray examples/shop /app
+RUN pip install --no-cache-dir -e /app
+WORKDIR /app
