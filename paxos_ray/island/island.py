@@ -341,13 +341,16 @@ class Island(IslandActors):
         file writes only the values that are new or damaged. If a value exists but cannot be read,
         the backup starts over until `timeout_s` has passed.
 
-        `timeout_s` is how long to wait for a citizen that has the state, in seconds; writing the
-        file has no time limit. `progress` is as for `scale`. Raises `StorageError` if the file
+        `timeout_s` is how long to wait for a citizen that has the state, or for a store that does
+        not respond, in seconds. A backup that makes progress can take longer. `progress` is as for
+        `scale`. Raises `StorageError` if the store does not respond in time or the file
         cannot be written; `TimedOut`, `UpgradeNeeded`, `IslandShutDown`, `InvalidArgument`. Warns
         with `ValuesMissing` if the island has lost values of large maps, and writes the rest."""
         from paxos_ray.island.backups.writing import write_backup
+        from paxos_ray.storage.locations import store_timeout
 
-        return write_backup(self._client, target, seconds_of(timeout_s), progress, encrypt_to)
+        with store_timeout(max(seconds_of(timeout_s), 1.0)):  # even with 0, a request needs time
+            return write_backup(self._client, target, seconds_of(timeout_s), progress, encrypt_to)
 
     def release(self, *, timeout_s: Duration = 30.0) -> bool:
         """Start the hosts, timers and messages of an island that was restored with `hold=True`.

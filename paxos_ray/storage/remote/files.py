@@ -16,7 +16,7 @@ import stat
 import time
 import uuid
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -67,7 +67,8 @@ def check_parent(request: Request) -> None:
     try:
         if "s3" in request.protocols:  # the credentials may be limited to this prefix
             parent, prefix, _ = request.filesystem.split_path(request.path.rstrip("/") + "/")
-            request.call("call_s3", "list_objects_v2", Bucket=parent, Prefix=prefix, MaxKeys=1)
+            options = {"Prefix": prefix, "Delimiter": "/", **request.filesystem.req_kw}
+            request.call("call_s3", "list_objects_v2", Bucket=parent, MaxKeys=1, **options)
         else:
             request.call("info", parent)
     except FileNotFoundError:
@@ -107,7 +108,24 @@ def read_end(request: Request, size: int) -> bytes:
     end = request.call("info", request.path)["size"]
     if not end:  # servers reject an empty range
         return b""
-    return bytes(request.call("cat_file", request.path, start=max(0, end - size), end=end))
+    start = max(0, end - size)
+    if "s3" in request.protocols and request.is_async:
+        return request.run(_read_s3_range(request.filesystem, request.path, start, end))
+    return bytes(request.call("cat_file", request.path, start=start, end=end))
+
+
+async def _read_s3_range(filesystem: Any, path: str, start: int, end: int) -> bytes:
+    """Some servers, such as rclone, send the whole object's checksum with a range. `cat_file` fails
+    there, because botocore compares that checksum when a read goes past the last byte."""
+    bucket, key, _ = filesystem.split_path(path)
+    response = await filesystem._call_s3(  # noqa: SLF001 - fsspec's async API
+        "get_object", Bucket=bucket, Key=key, Range=f"bytes={start}-{end - 1}", **filesystem.req_kw
+    )
+    content = b""
+    with closing(response["Body"]) as body:
+        while len(content) < end - start and (block := await body.read(_BLOCK_BYTES)):
+            content += block
+    return content
 
 
 def download(request: Request, target: Path) -> None:
@@ -131,6 +149,7 @@ def upload(request: Request, source: Path | bytes) -> None:
     draft = posixpath.join(folder, f".paxos-ray-{int(time.time())}-{uuid.uuid4().hex}")
     try:
         _send(request, source, draft)
+        request.report_progress()
     except BaseException:
         with suppress(Exception):
             request.filesystem.rm_file(draft)
