@@ -125,6 +125,7 @@ nav:
       - upgrading.md
       - storage.md
       - backups.md
+      - encryption.md
       - metrics.md
       - security.md
       - commands.md

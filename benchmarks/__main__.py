@@ -221,6 +221,20 @@ def large_put(json: Json = None, trials: int = 5) -> None:
 
 
 @app.command()
+def backups(json: Json = None, mb: int = 300, trials: int = 5) -> None:
+    """Backups of an embedded island with `--mb` of state, compared with release 0.15.0, on the disk
+    of the working directory. Needs a clone with its history."""
+    from benchmarks.backups.compare import measure
+
+    console = Console(file=sys.stdout)
+    try:
+        _finish(measure(console, mb, trials), console, json)
+    except SkipTest as error:
+        typer.echo(str(error), err=True)
+        raise typer.Exit(1) from None
+
+
+@app.command()
 def archive(json: Json = None, seconds: float = 30.0, per_s: int = 1000, trials: int = 3) -> None:
     """How far the archive is behind while clients write, and what it costs them.
 

@@ -187,6 +187,9 @@ TARGETS = {
             for where, bound in (("stored", 0.95), ("memory", 1))
             for kind in ("steps", "runs", "calls")
         ),
+        Target("backups.random_speedup", "backup speed ÷ 0.15.0, random bytes", "×", 2.5, False),
+        Target("backups.json_speedup", "the same for JSON", "×", 2.5, False),
+        Target("backups.small_rows_speedup", "the same in rows of 400 bytes", "×", 2.5, False),
         Target("launch.launch_over_0.14.0", "launch ÷ 0.14.0", "×", 0.7, True),
         Target("launch.first_result_over_0.14.0", "start → first result, the same", "×", 1, True),
         Target("launch.detached_step_over_0.14.0", "empty detached step, the same", "×", 0.7, True),

@@ -45,7 +45,7 @@ NOT_RUN = {
 ADDED = {"log": "--count=1", "map watch": "--count=1", "storage erase": "--yes"}
 """Options in place of the user's Ctrl-C, or answer."""
 
-NEED_NO_ISLAND = ("archive", "replay", "swarm", "storage ls")
+NEED_NO_ISLAND = ("archive", "verify", "replay", "swarm", "storage ls")
 NEED_A_SHUTDOWN = ("launch", "restore", "storage check", "storage erase")
 PLACES = ("s3://", "/backups/", "/data/")
 """Beginnings of URLs and paths, which become relative paths."""

@@ -1,0 +1,1 @@
+"""The speed of backups, compared with release 0.15.0."""
