@@ -167,7 +167,7 @@ setup_commands:
     { test "$(~/venv/bin/python -V 2>&1)" = "Python $PYTHON" ||
     ~/.local/bin/uv venv --clear --python $PYTHON ~/venv; } &&
     ~/.local/bin/uv pip install -p ~/venv/bin/python --reinstall-package paxos-ray
-    "$HOME/paxos_ray[http,archive]" "s3fs>=2025.3" "ray[default]==$RAY"
+    "$HOME/paxos_ray[http,archive,encryption]" "s3fs>=2025.3" "ray[default]==$RAY"
   - grep -qs venv/bin ~/.bashrc || sed -i '1i export PATH=$HOME/venv/bin:$PATH' ~/.bashrc
 
 head_setup_commands:

@@ -147,7 +147,9 @@ def test_all_nodes_have_the_same_python_and_ray(config: Config, tmp_path: Path) 
         (tmp_path / program).chmod(0o755)
     shell(install, tmp_path)
     (packages,) = commands.read_text().splitlines()
-    assert packages.endswith(f"{tmp_path}/paxos_ray[http,archive] s3fs>=2025.3 ray[default]=={ray}")
+    assert packages.endswith(
+        f"{tmp_path}/paxos_ray[http,archive,encryption] s3fs>=2025.3 ray[default]=={ray}"
+    )
     (tmp_path / "venv/bin/python").write_text("#!/bin/sh\necho Python 3.11.0\n")
     shell(install, tmp_path)
     assert commands.read_text().splitlines() == [

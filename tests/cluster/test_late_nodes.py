@@ -1,8 +1,10 @@
-"""A node returns with the files of an island that an empty one has replaced."""
+"""Nodes join late: with the files of an earlier island, or in place of a drained node."""
 
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -31,3 +33,25 @@ def test_its_files_raise_an_alarm_until_they_are_moved(nodes: Cluster, name: str
     assert user.call(work.await_status, name).health == "degraded"
     nodes.client(4).call(shutil.move, f"{DISK}/{name}", f"{DISK}/{name}-old")
     until(lambda: not alarms())
+
+
+def test_no_node_can_go_until_a_replacement_has_joined(nodes: Cluster, name: str) -> None:
+    def wait_safe(timeout_s: float) -> subprocess.CompletedProcess[str]:
+        options = "--wait-safe", f"--timeout={timeout_s}", f"--address={nodes.address}"
+        command = *nodes.inside(HEAD), sys.executable, "-m", "paxos_ray.cli", "status", name
+        return subprocess.run(
+            [*command, *options], env=nodes.environment, capture_output=True, text=True
+        )
+
+    user = nodes.client(HEAD)
+    nodes.kill(4)
+    nodes.await_nodes([HEAD, 1, 2, 3])
+    user.call(work.launch_stored, name, 3, DISK)
+    nodes.kill(3)
+    nodes.await_nodes([HEAD, 1, 2])
+    until(lambda: user.call(work.await_status, name).health == "healthy")
+    assert wait_safe(1).returncode == 5
+    nodes.restore()
+    safe = wait_safe(3 * work.SOON_S)
+    assert safe.returncode == 0, safe.stderr
+    assert len({citizen.node_id for citizen in user.call(work.await_status, name).citizens}) >= 3

@@ -88,7 +88,7 @@ class ForeignFiles:
         """Each island has a founder with the same id, so the incarnation counts too."""
         id, government = citizen_id_of(path), self._router.government
         if government is not None and id in government.citizens:
-            return Path(path).name == file_name(id, government.citizens[id].cookie)
+            return Path(path).name == file_name(id, str(government.citizens[id].cookie))
         return id in self._router.members
 
 
