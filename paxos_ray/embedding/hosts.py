@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -18,6 +18,7 @@ from paxos_ray.embedding.edit_checks import EditChecks
 from paxos_ray.embedding.group_starts import GroupStarts, Use
 from paxos_ray.embedding.ray_use import HostsWithRay
 from paxos_ray.embedding.reloaders import may_become_reloader
+from paxos_ray.embedding.repeated_checks import RepeatedChecks
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.step_threads import StepThreads
 from paxos_ray.machines.actors.calls import Store, query_of
@@ -65,6 +66,8 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         self._loads: dict[str, _Load] = {}  # by the id of each host
         self._compared: set[tuple[str, str]] = set()  # groups, and the digests of their source
         self._compare_lock = threading.Lock()
+        self._repeated_checks = RepeatedChecks()
+        server.lifetime.callback(self._repeated_checks.close)
         lazy_hosts[self] = self._note_use
         server.lifetime.callback(lazy_hosts.pop, self, None)
 
@@ -122,6 +125,10 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         self._starts.note_written(group, version)
         self.supervise()
         return True
+
+    @override
+    def repeat_check(self, key: Hashable, check: Callable[[], None]) -> None:
+        self._repeated_checks.add(key, check)
 
     @override
     def passed_code(self, group: str) -> ProgramCode | None:

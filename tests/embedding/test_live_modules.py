@@ -183,6 +183,67 @@ def test_an_earlier_version_does_not_replace_the_handlers_of_a_live_registry(til
     assert till.reimported == ["orders", "registry"]
 
 
+REGISTRY = """
+handlers = {}
+
+def register(function):
+    return handlers.setdefault("label", function)
+
+class Plugin:
+    def __init__(self, function):
+        self.function = function
+        self._register()
+
+    def _register(self):
+        handlers["label"] = self.function
+"""
+
+
+def with_registry(on_import="", in_step="registry.handlers['label']"):
+    top = f"from till import registry\ndef label(): return 'first'\n{on_import}"
+    return {"registry.py": REGISTRY, "orders.py": orders_with(top, f"{in_step}()")}
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        with_registry(on_import="registry.Plugin(label)"),
+        with_registry(on_import="eval('registry.Plugin(label)')"),
+        with_registry(in_step="registry.register(label)"),
+    ],
+    ids=["constructor", "dynamic", "step"],
+)
+def test_each_version_runs_the_handler_that_it_registered(till, files):
+    assert till.result_after_edit(files) == ("live", "first")
+    assert sys.modules["till.orders"].extra() == "second"
+    assert till.reimported == ["orders", "registry"]
+
+
+def test_old_code_that_reaches_a_live_module_is_reported_once(till, caplog):
+    till.result_after_edit(with_registry(in_step="eval('registry.register(label)')"))
+    warning = "till.registry.handlers holds the stored till.orders.label"
+    until(lambda: warning in caplog.text)
+    till.stop()
+    assert caplog.text.count(warning) == 1
+
+
+def test_new_code_that_reaches_a_live_module_is_reported_by_shutdown(till, caplog):
+    till.result_after_edit(with_registry(in_step="label"))
+    sys.modules["till.registry"].register(sys.modules["till.orders"].label)
+    till.stop()
+    assert "till.registry.handlers holds the current till.orders.label" in caplog.text
+
+
+@pytest.mark.parametrize("fee", [1, 2])
+def test_an_edit_before_a_lazy_import_is_reported(till, caplog, fee):
+    payments = PAYMENTS + "def fee(): from .fees import FEE; return FEE"
+    till.result_after_edit({"payments.py": payments, "fees.py": "FEE = 1", "orders.py": ORDERS})
+    (till.folder / "fees.py").write_text(f"FEE = {fee}")
+    sys.modules["till.payments"].fee()
+    till.stop()
+    assert ("till.fees was edited" in caplog.text) == (fee == 2)
+
+
 def test_edited_models_get_their_own_declarative_base(till):
     pytest.importorskip("sqlalchemy")
     files = {

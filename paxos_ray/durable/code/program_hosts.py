@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
@@ -29,6 +30,10 @@ class ProgramHosts(SharedEnvironment, ABC):
     def start_version(self, group: str, version: int) -> bool:
         """The store has the offered code as this version. Returns whether its hosts start now. They
         start later if the program has yet to define variables that open runs may need."""
+
+    @abstractmethod
+    def repeat_check(self, key: Hashable, check: Callable[[], None]) -> None:
+        """Call `check` periodically and at shutdown. It replaces any check with the same key."""
 
     @abstractmethod
     def passed_code(self, group: str) -> ProgramCode | None:

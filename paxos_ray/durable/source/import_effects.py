@@ -4,6 +4,8 @@ An earlier version must not register its handlers, routes or tables with the pro
 new runs would get old code, or the import would fail on a duplicate. This reads the statements that
 run on import, and the application's functions that they call. It errs on the side of reporting a
 change, which only costs the earlier version a separate copy of that module.
+
+The same applies to statements that pass on the version's code later, such as in a step.
 """
 
 from __future__ import annotations
@@ -39,10 +41,10 @@ _WITHOUT_REGISTRY: Final = frozenset(
 _UNKNOWN: Final = object()
 
 
-def modules_changed_by(module: str, modules: ModuleNames) -> set[str]:
-    """Return the application's other modules whose state the import of `module` may change."""
+def modules_changed_by(module: str, nodes: Iterable[ast.AST], modules: ModuleNames) -> set[str]:
+    """Return the application's other modules whose state these `nodes` of `module` may change."""
     search = _Search(modules)
-    search.pending += ((module, tree) for tree in modules.scope(module).nodes[:1])
+    search.pending += ((module, node) for node in nodes)
     search.run()
     return search.changed - {module}
 
@@ -181,9 +183,12 @@ def _evaluated_children(node: ast.AST) -> Iterable[ast.AST]:
 
 def _run_by_call(definition: ast.AST) -> Iterator[ast.AST]:
     if isinstance(definition, ast.ClassDef):
-        for member in definition.body:
-            if isinstance(member, ast.FunctionDef) and member.name in _CONSTRUCTORS:
-                yield from _function_bodies(member)
+        methods = {node.name: node for node in definition.body if isinstance(node, ast.FunctionDef)}
+        pending = list(_CONSTRUCTORS)
+        while pending:
+            if method := methods.pop(pending.pop(), None):
+                yield from _function_bodies(method)
+                pending += (n.attr for n in ast.walk(method) if isinstance(n, ast.Attribute))
     else:
         yield from _function_bodies(definition)
 

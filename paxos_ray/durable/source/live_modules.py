@@ -4,7 +4,8 @@ A program configures its modules at run time, as in `payments.configure("live")`
 of a module would lack that. So a stored version uses the *live* module wherever that runs the same
 code: its file is unchanged, and so is everything it depends on. The other modules are imported
 again from the stored files. A live module never imports one of those, so each class still exists
-only once within a version.
+only once within a version. Nor may it hold their code, as a registry of handlers does, because one
+version would then run the other's. `live_watch` reports the cases that this choice misses.
 """
 
 from __future__ import annotations
@@ -15,8 +16,10 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
+from paxos_ray.durable.source.held_code import code_held_by
 from paxos_ray.durable.source.import_effects import modules_changed_by
 from paxos_ray.durable.source.module_names import FINDS_DATA, ModuleNames, Name, path_of
+from paxos_ray.durable.source.passed_code import PassedCode
 from paxos_ray.durable.source.pieces import SourceFiles, is_metadata, module_of
 from paxos_ray.durable.source.second_import import defines_table
 
@@ -32,11 +35,13 @@ class ModuleChoice(NamedTuple):
     Attributes:
         live: The modules it takes from the program.
         reimported: The other modules that its class needs, each with the reason.
+        imported_names: For each live module that its class needs, the variables set by imports.
 
     """
 
     live: frozenset[str]
     reimported: dict[str, str]
+    imported_names: dict[str, set[str]]
 
 
 def choose_modules(
@@ -76,17 +81,43 @@ def choose_modules(
             examined.add(module)
             if module not in needed and module not in sys.modules:
                 continue
-            for target in modules_changed_by(module, graph.modules) & live:
+            tree = graph.modules.scope(module).nodes[:1]
+            for target in modules_changed_by(module, tree, graph.modules) & live:
                 # The class does not import the start-up code that configures its modules.
                 is_configuration = module not in needed and target in needed
-                cannot_reimport = target in sys.modules and defines_table(target)
-                if not is_configuration and not cannot_reimport:
+                if not is_configuration and _can_reimport(target):
                     graph.reasons.setdefault(target, f"importing {module} may modify it")
+        for target, reason in _registries(graph.modules, live & needed, reimported & needed):
+            if _can_reimport(target):
+                graph.reasons.setdefault(target, reason)
     reasons = {
         module: graph.reasons.get(module, "the program has not imported it")
         for module in sorted(reimported & needed)
     }
-    return ModuleChoice(frozenset(live), reasons)
+    names = {module: _imported_names(module, graph.modules) for module in sorted(live & needed)}
+    return ModuleChoice(frozenset(live), reasons, names)
+
+
+def _registries(
+    modules: ModuleNames, live: set[str], reimported: set[str]
+) -> Iterator[tuple[str, str]]:
+    """Yield the live modules that hold or may receive code of reimported ones, with the reasons."""
+    for module in sorted(live):
+        for held in code_held_by(module, reimported, _imported_names(module, modules)):
+            yield module, f"its variable {held.variable} holds {held.name}"
+    passed = PassedCode(modules, reimported)
+    for module in sorted(reimported):
+        for target in modules_changed_by(module, passed.receivers(module), modules) & live:
+            yield target, f"{module} may store code in it"
+
+
+def _imported_names(module: str, modules: ModuleNames) -> set[str]:
+    scope = modules.scope(module)
+    return scope.aliases.keys() - scope.variables
+
+
+def _can_reimport(module: str) -> bool:
+    return module not in sys.modules or not defines_table(module)
 
 
 class _Graph:

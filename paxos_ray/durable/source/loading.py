@@ -7,7 +7,7 @@ import logging
 import sys
 import threading
 import traceback
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache, partial
 from inspect import currentframe
 from types import ModuleType
@@ -60,6 +60,7 @@ class _LiveChoice(NamedTuple):
 
     files: ProgramFiles
     live: dict[str, ModuleType | None]
+    check: Callable[[], None]
 
 
 class _OwnApplication(Application):
@@ -165,12 +166,14 @@ def _application_of(client: Client, group: str, record: SourceRecord) -> Applica
         with _choice_lock:
             if key not in choices or choices[key].files is not files:
                 choices[key] = _choose_live_modules(group, version, files)
+                hosts.repeat_check(key, choices[key].check)
     return VersionBeside.of(record, unpack, choices[key].live)
 
 
 def _choose_live_modules(group: str, version: UnpackedVersion, files: ProgramFiles) -> _LiveChoice:
     """Choose the program's modules that a stored version uses, and warn about the others."""
     from paxos_ray.durable.source.live_modules import choose_modules
+    from paxos_ray.durable.source.live_watch import LiveWatch
 
     folder = version.folder.path
     stored = SourceFiles({name: (folder / name).read_bytes() for name in version.file_names})
@@ -180,7 +183,8 @@ def _choose_live_modules(group: str, version: UnpackedVersion, files: ProgramFil
     if not sys.modules.keys().isdisjoint(choice.reimported):
         reasons = (f"{module} ({reason})" for module, reason in choice.reimported.items())
         log.warning(_REIMPORT_WARNING, group, ", ".join(reasons))
-    return _LiveChoice(files, {module: sys.modules.get(module) for module in choice.live})
+    live = {module: sys.modules.get(module) for module in choice.live}
+    return _LiveChoice(files, live, LiveWatch(group, stored, choice).check)
 
 
 def _unpack(client: Client, group: str, record: SourceRecord) -> Folder:

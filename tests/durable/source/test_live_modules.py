@@ -43,6 +43,12 @@ class Plugin:
 
 class Job:
     def __init__(self): handlers.update(job=self)
+
+class Hook:
+    def __init__(self, function): self._add(function)
+    def _add(self, function): handlers["hook"] = function
+
+def add(function): handlers["added"] = function
 """
 
 
@@ -106,6 +112,92 @@ def test_an_import_must_not_modify_a_live_module(choose, statement):
 )
 def test_an_import_may_read_a_live_module(choose, statement):
     assert choose(orders=f"from kiosk import base\n{statement}").live == {"kiosk", "kiosk.base"}
+
+
+OWN_CODE = """
+from kiosk import base
+import enum
+class Mode(enum.Enum): LIVE = 1
+def price(): ...
+class Handler:
+    def total(self): ...
+class Invoice:
+    def __init__(self): self.cents = 1
+"""
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "base.add(price)",
+        "base.add(function=lambda: 1)",
+        "base.add(Handler)",
+        "base.add(self.total)",
+        "base.add(partial(price, 1))",
+        "handler = Handler(); base.add(handler)",
+        "for function in [price]: base.add(function)",
+        "base.Hook(price)",
+        "base.register('a')(price)",
+        "base.handlers['a'] = price",
+        "base.handlers |= {'a': price}",
+        "from kiosk.base import handlers; handlers.update({'a': price})",
+        "paxos_ray.step(base.add, price)",
+        "@base.register('a')\n def handle(): ...",
+        "class Own(base.Plugin): ...",
+    ],
+)
+def test_a_function_must_not_store_its_code_in_a_live_module(choose, body):
+    assert choose(orders=f"{OWN_CODE}def step(self):\n {body}").live == {"kiosk"}
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "base.configure('live')",
+        "base.add(price())",
+        "base.add(Invoice())",
+        "base.add(Handler().total())",
+        "handler = Handler(); base.add(handler.cents)",
+        "total = 1; base.add(total)",
+        "base.add(base.set_up)",
+        "cents = await paxos_ray.step(price); base.add(cents)",
+        "base.add(max([1], key=lambda n: n))",
+        "base.retried(price)()",
+        "paxos_ray.step(price, base.handlers)",
+    ],
+)
+def test_a_function_may_store_data_in_a_live_module(choose, body):
+    assert "kiosk.base" in choose(orders=f"{OWN_CODE}async def step():\n {body}").live
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_live"),
+    [
+        ("base.add(base.retried(orders.price))", False),
+        ("base.add([orders.Handler().total])", False),
+        ("base.Client.handler = orders.Handler()", False),
+        ("base.render.register(int, orders.price)", False),
+        ("base.add(orders.Invoice())", True),
+        ("base.configure(orders.Mode.LIVE)", True),
+        ("base.add(lambda: 'configuration')", True),
+    ],
+)
+def test_a_live_module_must_not_hold_edited_code(choose, statement, is_live):
+    choice = choose(orders=OWN_CODE, main=f"from kiosk import base, orders\n{statement}")
+    assert ("kiosk.base" in choice.live) == is_live
+
+
+def test_the_query_cache_of_an_engine_is_not_a_registry(choose):
+    pytest.importorskip("sqlalchemy")
+    choice = choose(
+        db="import sqlalchemy\nengine = sqlalchemy.create_engine('sqlite://')",
+        orders="from kiosk.db import engine\nfrom sqlalchemy import orm\n"
+        "class Base(orm.DeclarativeBase): ...\nclass Row(Base):\n __tablename__ = 'rows'\n"
+        " id: orm.Mapped[int] = orm.mapped_column(primary_key=True)",
+        main="from kiosk.orders import *\nBase.metadata.create_all(engine)\n"
+        "with orm.Session(engine) as session: session.get(Row, 1)\nengine.dispose()",
+    )
+    assert "kiosk.db" in choice.live
 
 
 def test_the_module_that_configures_the_program_is_irrelevant(choose):
