@@ -317,7 +317,7 @@ class Archiver:
     def _check_span(self) -> None:
         """If files of the span were deleted, have the next step begin another one."""
         if self._has_state and self._top is not None and not self._writer.is_intact(self._span):
-            log.warning("files of the archive are missing: it begins anew with the present state")
+            log.warning("files of the archive are missing or truncated: it starts a new span")
             self._top = None
 
     def _take_new(self) -> bool:

@@ -257,6 +257,19 @@ class Citizen:
         if self._disk is not None and not self._disk.may_reply:
             self._disk.flush()
 
+    def complete_archive(self) -> Position | None:
+        """Archive all committed entries and return the last position; None without an archive. The
+        caller must not hold the lock. Raises `StorageError`."""
+        if self.archiver is None:
+            return None
+        if self._disk is not None and not self.state.has_coordinator:
+            # Before its first turn, a stored founder has not applied its own government.
+            self._disk.flush()
+            with self._lock:
+                self._now = self._clock.now()
+                self._apply()
+        return self.archiver.finish()
+
     def _run_turn(self, owner: str, known: int, work: Callable[[], Bundle | None]) -> TurnResult:
         """Call `work` with the lock held, and return a result with the pulse that it returns. A
         stored citizen first waits until its disk has everything that the result depends on."""

@@ -46,6 +46,7 @@ from paxos_ray.wire.settings import KEEP_S, SESSION_LEAST_MS, SESSION_MS, Limits
 from paxos_ray.wire.signing import Credentials, credentials_of
 
 if TYPE_CHECKING:
+    from paxos_ray.embedding.auto_restore import AutoRestore
     from paxos_ray.embedding.restoring import Restore
 
 _OWNER_TIMEOUT_S = DefaultLimit(5.0)
@@ -65,6 +66,7 @@ def embed(
     secret: str | bytes | None = None,
     storage_sync: bool = True,
     archive: PathName | None = None,
+    auto_restore: bool = False,
     keep: timedelta | float = KEEP_S,
     from_backup: PathName | None = None,
     at: datetime | Position | str | None = None,
@@ -99,6 +101,10 @@ def embed(
       cannot be combined with `from_backup`.
     - `limits`, `quota_bytes`, `session_ms`, `secret`, `storage_sync`, `archive`, `keep`: as for
       `launch`. Only the quota carries over to the next start, so pass the others each time.
+    - `auto_restore`: if the folder has no island, restore it from `archive` and continue, without a
+      hold. If the archive is empty too, `create` applies. An unreachable store, a missing bucket or
+      parent directory, or a missing private key raises `StorageError`. The island stops if another
+      one takes its archive over. This is not failover: the old server must be gone.
     - `from_backup`, `at`, `accept_loss`: begin with the state in a backup or an archive, also one
       of a cluster. See `restore`. The folder must have no other island. If its island was restored
       from the same backup, or the same archive with the same `at`, that goes on with all that it
@@ -157,7 +163,21 @@ def embed(
     moment, accept_loss, hold = parse_restore_options(from_backup, at, accept_loss, hold)
     create = parse_create(create, settings, from_backup)
     keys = PrivateKeys(decrypt_with)
-    restore = None
+    restore: Restore | None = None
+    automatic = None
+    if flag("auto_restore", auto_restore):
+        if settings.archive is None or from_backup is not None:
+            raise InvalidArgument(
+                "auto_restore restores from the island's own archive: pass archive, and omit "
+                "from_backup"
+            )
+        from paxos_ray.embedding.auto_restore import AutoRestore
+        from paxos_ray.embedding.restoring import Restore
+
+        latest = Restore(
+            settings.archive, None, hold=False, accept_loss=False, secret=secret, keys=keys
+        )
+        automatic = AutoRestore(latest, create)
     if from_backup is not None:
         from paxos_ray.embedding.restoring import Restore
 
@@ -166,13 +186,15 @@ def embed(
         )
     with _lock:
         if (island := _still_running(name, timeout_s)) is not None:
-            _check_same_options(island._running, settings, grace_s)
+            _check_same_options(island._running, settings, grace_s, automatic is not None)
             island._admit(secret)
         else:
             folder.warn_of_filesystem(directory, settings.storage_sync)
             raise_file_limit()  # a thousand steps may each have a connection
             deadline = DefaultDeadline(timeout_s) if is_default_timeout else Deadline(timeout_s)
-            running = _start(settings, credentials, restore, deadline, progress, grace_s, create)
+            running = _start(
+                settings, credentials, automatic or restore, deadline, progress, grace_s, create
+            )
             stop_with_program(running)
             island = _islands[name] = EmbeddedIsland(running, storage)
             embedded_islands[name] = island._admit
@@ -204,7 +226,9 @@ def _still_running(name: str, limit_s: float) -> EmbeddedIsland | None:
     return None
 
 
-def _check_same_options(island: RunningIsland, wanted: Settings, grace_s: float) -> None:
+def _check_same_options(
+    island: RunningIsland, wanted: Settings, grace_s: float, auto_restore: bool
+) -> None:
     """Raise `NameTaken` unless the running island is the one that a repeated call asks for."""
     running = island.server.settings
     name, directory = running.island, str(running.storage)
@@ -214,12 +238,14 @@ def _check_same_options(island: RunningIsland, wanted: Settings, grace_s: float)
             "down first, or get it with attach"
         )
     archives = running.archive, wanted.archive
+    archiver = island.server.citizen.archiver
     is_equal = {
         "limits": running.limits == wanted.limits,
         "session_ms": running.session_ms == wanted.session_ms,
         "storage_sync": running.storage_sync == wanted.storage_sync,
         "archive": is_same(*map(str, archives)) if all(archives) else not any(archives),
         "encrypt_to": running.encrypt_to == wanted.encrypt_to,
+        "auto_restore": bool(archiver and archiver.on_takeover) == auto_restore,
         "keep": running.keep_s == wanted.keep_s,
         "grace_s": island.shutdown.grace_s == grace_s,
     }
@@ -234,7 +260,7 @@ def _check_same_options(island: RunningIsland, wanted: Settings, grace_s: float)
 def _start(
     settings: Settings,
     credentials: Credentials,
-    restore: Restore | None,
+    restore: Restore | AutoRestore | None,
     deadline: Deadline,
     progress: bool | None,
     grace_s: float,

@@ -19,6 +19,7 @@ from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.machines.classes.running_method import in_replicated_method, refuse_nested_call
 from paxos_ray.machines.values.checks import Duration, flag
+from paxos_ray.storage.archives.writer import TAKEOVER_ADVICE, is_takeover
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import IslandShutDown, StorageError, TimedOut
 from paxos_ray.wire.signing import credentials_of
@@ -120,7 +121,8 @@ class EmbeddedIsland(SingleNodeIsland):
             why = f"the archive was not written within {limit_s:g} s"
             raise TimedOut(f"island {self.name!r}: {why}. {_ARCHIVE_ADVICE}") from None
         if isinstance(error, StorageError):
-            why = f"{error.why}. So the archive may lack the last writes. {_ARCHIVE_ADVICE}"
+            advice = TAKEOVER_ADVICE if is_takeover(error) else _ARCHIVE_ADVICE
+            why = f"{error.why}. So the archive may lack the last writes. {advice}"
             raise StorageError(error.path, why)
         if error is not None:
             raise error

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,12 +17,14 @@ from paxos_ray.island.stored_launch import (
     EMBEDDED_NODE,
     check_secret,
     for_next_launch,
+    history_of,
     latest_options,
     log_creation,
     warn_of_dropped_archive,
 )
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.directory import mark_restore
+from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.wire.errors import UnknownIsland
 from paxos_ray.wire.reports import Identity, InitialState
@@ -86,9 +89,15 @@ def start_for_visit(settings: Settings, credentials: Credentials, end: End) -> C
     if plan is None or (options := latest_options(plan)) is None:
         raise UnknownIsland(f"no island {name!r} is stored in {directory.parent}")
     check_secret(plan, credentials)
+    last, target = options
+    history = history_of(plan)
+    if last.archive is not None and history != last.history:
+        # The visit adds entries, which must not count as those of the last launch.
+        with closing(CitizenFile(Path(plan.returning[0].path))) as file:
+            file.replace_options(replace(last, history=history), target)
     # With the same launch id, the file does not store these changes.
     settings = replace(
-        options[0], storage=str(directory), island=name, python=PYTHON, archive=None, record=None
+        last, storage=str(directory), island=name, python=PYTHON, archive=None, record=None
     )
     return new_citizen(_returning(plan), settings, credentials, end)
 

@@ -7,13 +7,14 @@ import os
 import signal
 import sys
 import threading
+import weakref
 from contextlib import suppress
 from importlib import import_module
 
 from paxos_ray.client import program_end
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.runtime import program_stop
-from paxos_ray.embedding import shutdown, signals
+from paxos_ray.embedding import archive_exit, shutdown, signals
 from paxos_ray.embedding.running import RunningIsland, live_islands
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
@@ -43,7 +44,7 @@ def stop_with_program(island: RunningIsland) -> None:
         from multiprocessing.util import Finalize
 
         # A forked worker ends with `os._exit`. Its other threads may use the island until then.
-        Finalize(None, _note_ending, exitpriority=0)
+        Finalize(None, _on_worker_exit, exitpriority=0)
 
 
 def finish_running_work() -> None:
@@ -63,6 +64,15 @@ def finish_running_work() -> None:
 
 def _started_islands() -> list[RunningIsland]:
     return [island for island in live_islands.copy() if island.has_started]
+
+
+def _archived_islands() -> list[RunningIsland]:
+    return [island for island in _started_islands() if island.server.citizen.archiver is not None]
+
+
+def _on_worker_exit() -> None:
+    _note_ending()
+    archive_exit.flush_archives(_archived_islands())
 
 
 def _has_grace_period() -> bool:
@@ -130,6 +140,8 @@ def _executor_threads() -> set[threading.Thread]:
 
 def _on_main_thread_exit() -> None:
     """Runs while executors still accept work, and before exit handlers close any clients."""
+    if _archived_islands():
+        archive_exit.keep_stores_usable()
     with suppress(KeyboardInterrupt):
         _note_stopping()
         if _program_threads() <= _executor_threads():  # any other thread may still need new steps
@@ -160,7 +172,8 @@ def _stop_from_handler() -> None:
         threading.Thread(target=stop, name="paxos_ray stop", daemon=True).start()
         if grace_s:
             wait(Deadline(grace_s + shutdown.RECORD_TIMEOUT_S))
-    wait(Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S))
+    archive_s = archive_exit.TIMEOUT_S if _archived_islands() else 0.0
+    wait(Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S + archive_s))
 
 
 def _stop_all() -> None:
@@ -176,6 +189,7 @@ def _stop_all() -> None:
         program_end.end_threads()  # not before, since some of them belong to steps
         for island in islands:
             island.stop(deadline.left_s())
+        archive_exit.await_archives(_archived_islands())
     if live_islands:  # their threads may be in the middle of a write
         keep_open_at_exit()
 
@@ -191,5 +205,8 @@ def _leave_to_parent() -> None:
 
 
 program_end.hooks.append(_stop_all)
+# s3fs closes its session in a finalizer. The first finalizer registers the exit handler for all of
+# them, which must run after ours, and so be registered before it.
+weakref.finalize(_stop_all, bool).detach()
 atexit.register(program_end.begin)  # runs before the exit handler of the event loop
 os.register_at_fork(after_in_child=_leave_to_parent)

@@ -20,7 +20,7 @@ from paxos_ray.citizen.snapshots.chunks import LocalContent
 from paxos_ray.core.position import Position
 from paxos_ray.embedding import folder
 from paxos_ray.embedding.opening import End, new_citizen, resume, stored
-from paxos_ray.island.archives.access import check_archive
+from paxos_ray.island.archives.access import check_archive, warn_of_held_takeover
 from paxos_ray.island.backups.large_values import stored_values
 from paxos_ray.island.backups.saved_state import restored_event, saved_state
 from paxos_ray.island.stored_launch import for_next_launch
@@ -79,6 +79,8 @@ class Restore:
                     self.check_origin(directory, plan.republic)
                     return resume(plan, settings, credentials, end, self.source)
             check_archive(settings, source=self.source, on_nodes=False)
+            if self.hold:
+                warn_of_held_takeover(settings)
             with _marked_unfinished(directory, files):
                 citizen = self._restore(report, for_next_launch(settings, None), credentials, end)
             return stored(citizen)
@@ -132,6 +134,11 @@ class Restore:
                 report(f"large value of {value.content.size / 1e6:,.0f} MB")
                 for number, piece in enumerate(value.pieces()):
                     values.store.hold(value.content, number, piece)
+            if citizen.archiver is not None:
+                # No write could be restored until this is done. If it is interrupted, so is the
+                # restore, and the next start repeats both.
+                report("archiving the state")
+                citizen.complete_archive()
             report("storing the state")
             citizen.recovery.finish_restore()
             event = restored_event(self.source, self.moment)

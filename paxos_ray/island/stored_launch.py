@@ -8,13 +8,19 @@ import warnings
 from dataclasses import replace
 
 from paxos_ray.citizen.persistence import PROOF
+from paxos_ray.island.archives.history import (
+    LAUNCH_NUMBER_DIGITS,
+    end_of,
+    history_after,
+    launch_number,
+)
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.values.checks import flag
 from paxos_ray.storage.archives.writer import folder_to_continue
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.wire.errors import InvalidArgument, NotStored, WrongSecret
-from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.settings import LaunchHistory, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
 from paxos_ray.wire.urls import redact_url
 
@@ -22,8 +28,6 @@ log = logging.getLogger("paxos_ray")
 
 EMBEDDED_NODE = "embedded"
 """The id of the node of an embedded island."""
-
-_LAUNCH_NUMBER_DIGITS = 8  # a launch's id begins with its number; the rest is random
 
 
 def parse_create(create: bool, settings: Settings, from_backup: object) -> bool:
@@ -53,24 +57,31 @@ def latest_options(plan: RestartPlan) -> tuple[Settings, TargetSize] | None:
     return max(options, key=lambda pair: (pair[0].launch, pair[1]), default=None)
 
 
+def history_of(plan: RestartPlan) -> LaunchHistory:
+    """The launches that these files have gone through."""
+    options = latest_options(plan)
+    return () if options is None else history_after(options[0], plan)
+
+
 def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     """Add the launch id, Python version and archive folder to the settings of a stored island.
     `plan` is None for its first launch. Raises `StorageError` if its archive cannot be read."""
     options = None if plan is None else latest_options(plan)
     last_launch = "" if options is None else options[0].launch
-    number = int(last_launch[:_LAUNCH_NUMBER_DIGITS] or 0) + 1
-    launch = f"{number:0{_LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
+    number = launch_number(last_launch) + 1
+    launch = f"{number:0{LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
     if options is not None and options[0].encrypt_to == settings.encrypt_to:
         settings = replace(settings, naming_key=options[0].naming_key)  # continues the span
+    history = () if plan is None else history_of(plan)
     folder = None
     # An island with too few files is recovered, which gives it a new cluster id and a new folder.
     if plan is not None and plan.enough and settings.archive is not None:
-        reach = max(file.reach for file in plan.returning)
+        reach = end_of(last_launch, history, plan)
         folder = (
             folder_to_continue(settings.archive, plan.republic, last_launch, reach),
             plan.republic,
         )
-    return replace(settings, launch=launch, python=PYTHON, archive_folder=folder)
+    return replace(settings, launch=launch, python=PYTHON, archive_folder=folder, history=history)
 
 
 def began_embedded(plan: RestartPlan) -> bool:

@@ -321,7 +321,11 @@ class CitizenFile:
         owner = self.owner()
         stored = decode_options(owner.about)
         if stored is None or (stored[0].launch, stored[1]) < (settings.launch, target):
-            self._store_owner(owner._replace(about=seal((settings, target), version=VERSION)))
+            self.replace_options(settings, target)
+
+    def replace_options(self, settings: Settings, target: TargetSize) -> None:
+        """Store the settings and the target unconditionally."""
+        self._store_owner(self.owner()._replace(about=seal((settings, target), version=VERSION)))
 
     def _store_owner(self, owner: FileOwner) -> None:
         with as_storage_error(self.path):

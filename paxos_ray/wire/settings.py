@@ -65,6 +65,9 @@ SESSION_LEAST_MS = 1_000
 KEEP_S = 7 * 86_400.0
 """The default retention period of an archive."""
 
+LaunchHistory = tuple[tuple[str, tuple[int, int]], ...]
+"""The ids of earlier launches, oldest first, each with the position at which it ended."""
+
 _MINIMUMS = {
     "parliament_size": 1,
     "parliament_floor": 1,
@@ -171,6 +174,7 @@ class Settings:
     - `label_selector`: the labels of the nodes on which the island's processes may run.
     - `encrypt_to`: the age public keys to which the archive and backups are encrypted.
     - `naming_key`: a random key that hides the digests of large values in an encrypted archive.
+    - `history`: the earlier launches of a stored island, which show whether its files are outdated.
     """
 
     parliament_size: int = 5
@@ -196,6 +200,7 @@ class Settings:
     label_selector: Selector = ()
     encrypt_to: tuple[str, ...] = ()
     naming_key: str = field(default="", repr=False)
+    history: LaunchHistory = field(default=(), repr=False)
 
     __repr__ = redacted_repr
 

@@ -137,3 +137,47 @@ def test_a_slow_large_value_raises_an_alarm(embed, archive, monkeypatch):
     finally:
         is_uploaded.set()
     until(lambda: island.status().archive.problem is None)
+
+
+def test_a_store_that_forbids_deletes_gets_an_alarm(embed, tmp_path, monkeypatch):
+    def forbid(*_, **__):
+        raise PermissionError("Access Denied")
+
+    url = f"memory://{tmp_path}"
+    embed(archive=url).shutdown()
+    for method in ("rm", "rm_file"):
+        monkeypatch.setattr(f"fsspec.implementations.memory.MemoryFileSystem.{method}", forbid)
+    island = embed(archive=url)
+    until(lambda: "cannot be deleted" in str(island.status().alarms))
+    island.counter("sold").increment()
+    island.shutdown()
+    assert embed("copy", from_backup=url).counter("sold").value() == 1
+
+
+class Mailer:
+    @paxos_ray.workflow
+    async def send(self):
+        await paxos_ray.step.options(limit="mail")(str, "sent")
+
+
+def test_a_run_that_waits_for_a_limit_is_pending_work(embed):
+    island = embed()
+    limits = {"mail": paxos_ray.Limit(rate=1, period_s=3600)}
+    mailers = island.actors("mailers", Mailer, limits=limits)
+
+    def pending():
+        return island._running.thread.inspect(lambda replica: replica.pending()).result()
+
+    mailers["ann"].send.start().result(SOON_S)
+    until(lambda: not pending())
+    run = mailers["bob"].send.start()
+    until(lambda: run.status().state == "waiting")
+    assert pending() == ["mailers"]
+
+
+def test_a_running_island_replaces_a_truncated_state(embed, archive):
+    island = embed(archive=archive)
+    sell(island)
+    truncate(*archive.glob("*/*.begin"))
+    island.shutdown()
+    assert embed("copy", from_backup=archive).counter("sold").value() == 1

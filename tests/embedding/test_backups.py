@@ -153,7 +153,7 @@ def test_a_failed_restore_leaves_nothing(embed, backup, tmp_path):
 KILLED_RESTORE = """
 import os, sys, paxos_ray
 from paxos_ray.island.backups import large_values
-large_values.read_bytes = lambda *_: os._exit(9)
+large_values.stored_values = lambda *_: os._exit(9)
 paxos_ray.embed("shop", storage=sys.argv[1], from_backup=sys.argv[2])
 """
 
@@ -220,7 +220,9 @@ def test_a_restored_island_takes_its_archive_over_at_any_start(embed, tmp_path, 
     embed(storage=tmp_path / "original", archive=archive).shutdown()
     with monkeypatch.context() as patch:
         patch.setattr("paxos_ray.citizen.archiver.Archiver.start", lambda _: None)
-        embed(from_backup=archive, archive=archive).shutdown(archive=False)
+        patch.setattr("paxos_ray.citizen.archiver.Archiver.finish", lambda _: None)
+        with pytest.warns(NotStored, match="taking over"):
+            embed(from_backup=archive, archive=archive).shutdown(archive=False)
     embed(from_backup=archive, archive=archive).shutdown()
     assert len(paxos_ray.archived(archive)) == 2
     with pytest.raises(StorageError, match="archive of another island"):

@@ -233,6 +233,8 @@ def notes(status: IslandStatus) -> Iterator[str]:
     if status.archive is not None:
         lag_s, upto = status.archive.lag_s, status.archive.position
         behind = "" if upto is None or lag_s is None else f" up to {upto}, {lag_s:.1f} s behind"
+        if upto is None and lag_s is not None:
+            behind = ", but not protected yet: the state has not been uploaded"
         yield f"archived in {redact_url(status.archive.url)}{behind}"
     if selector := status.label_selector:
         yield f"only on nodes with {', '.join(f'{name}={selector[name]}' for name in selector)}"

@@ -4,28 +4,46 @@ launch. Only the check of the nodes needs Ray."""
 from __future__ import annotations
 
 import contextlib
+import logging
 import uuid
 import warnings
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 from paxos_ray.client.times import read_time
 from paxos_ray.core.position import Position
+from paxos_ray.island.archives.history import is_outdated
+from paxos_ray.island.stored_launch import history_of
 from paxos_ray.machines.values.checks import flag, native, seconds
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.archives import layout as archive
 from paxos_ray.storage.archives.encrypted import check_encryption
 from paxos_ray.storage.archives.layout import ArchivedSpan
+from paxos_ray.storage.archives.writer import TEST_PREFIX
 from paxos_ray.storage.backups.encryption import load_pyrage
 from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, filesystem_of
 from paxos_ray.storage.inventory import RestartPlan
-from paxos_ray.storage.locations import check_atomic_writes, delete, read_bytes, url_of, write_bytes
+from paxos_ray.storage.locations import (
+    check_atomic_writes,
+    delete,
+    read_bytes,
+    store_timeout,
+    url_of,
+    write_bytes,
+)
 from paxos_ray.storage.paths import PathName, check_lasting, is_same, is_url
 from paxos_ray.wire.errors import InvalidArgument, NotStored, ShortRetention, StorageError
 from paxos_ray.wire.settings import Settings
-from paxos_ray.wire.signing import recovery_count, root_of
+from paxos_ray.wire.signing import root_of
 from paxos_ray.wire.urls import redact_url
 
+log = logging.getLogger("paxos_ray")
+
+START_TIMEOUT_S = 10.0
+"""How long a start waits for a store that does not respond."""
+
 _DAY_S = 86_400
+_RECENTLY = timedelta(minutes=5)  # idle clients cause about one write a minute
 
 _MAX_CLOCK_SKEW = timedelta(minutes=1)
 """The largest expected difference between the clocks of two nodes."""
@@ -121,23 +139,69 @@ def parse_restore_options(
     return moment, accepts_loss, holds
 
 
+@contextlib.contextmanager
+def reaching_store(has_files: bool) -> Iterator[None]:
+    """A context for the requests of a start, which fail quickly if the store is unavailable. If the
+    island `has_files`, the error explains how to start anyway."""
+    try:
+        with store_timeout(START_TIMEOUT_S):
+            yield
+    except StorageError as error:
+        if not has_files:
+            raise
+        failure = StorageError(
+            error.path,
+            f"{error.why.rstrip('.')}. The island did not start, because its files might be older "
+            "than its archive. If you know that they are current, start without the archive: omit "
+            "archive (--archive) and any auto_restore. Archiving resumes when you pass it again",
+        )
+        failure.errno = error.errno
+        raise failure from error.__cause__
+
+
+def _is_behind(url: str, plan: RestartPlan) -> bool:
+    """Whether the archive has writes that these files are missing. Raises `StorageError`."""
+    with reaching_store(has_files=True):
+        return is_outdated(url, history_of(plan), plan)
+
+
 def check_not_behind(url: str, plan: RestartPlan) -> None:
     """Raise `StorageError` if the island's archive has writes that the files of this plan lack."""
-    own = [
-        each for each in archive.folders(url) if root_of(each.republic) == root_of(plan.republic)
-    ]
-    for last in own[-1:]:
-        reach = max(file.reach for file in plan.returning)
-        is_recovered = recovery_count(last.republic) > recovery_count(plan.republic)
-        is_ahead = last.republic == plan.republic and any(
-            span.last > reach for span in archive.spans_in(last)
+    if _is_behind(url, plan):
+        raise StorageError(
+            url,
+            "it has writes that the island's folder lacks, so the folder is an old copy, or "
+            "the island has continued elsewhere. To continue from the archive, use an empty folder "
+            "with from_backup or auto_restore. To continue from the folder, use another archive",
         )
-        if is_recovered or is_ahead:
-            raise StorageError(
-                url,
-                "it has writes that the island's folder lacks, so the folder is an old copy, or "
-                "the island has gone on elsewhere. To go on from the archive, pass it as "
-                "from_backup, with another folder. To go on from the folder, use another archive",
+
+
+def warn_if_behind(settings: Settings, plan: RestartPlan) -> None:
+    """Log that `launch` returns to an earlier copy of the files, which it allows."""
+    if settings.archive is not None and plan.enough and _is_behind(settings.archive, plan):
+        log.warning(
+            "island %r is starting from files older than its archive, %s, and starts a new "
+            "span there. To get the missing writes back, restore the end of the previous span, "
+            "which `paxos-ray archive` lists",
+            settings.island,
+            redact_url(settings.archive),
+        )
+
+
+def warn_of_held_takeover(settings: Settings, stacklevel: int = 1) -> None:
+    """Warn if a held copy is about to take over an archive that seems to be in use."""
+    if settings.archive is None:
+        return
+    for folder in archive.folders(settings.archive)[-1:]:
+        ages = [datetime.now(UTC) - span.until for span in archive.spans_in(folder)]
+        if ages and min(ages) < _RECENTLY:
+            warnings.warn(
+                f"the held copy {settings.island!r} is taking over the archive "
+                f"{redact_url(settings.archive)}, which island {folder.island!r} wrote "
+                f"{max(0, min(ages).total_seconds()):.0f} s ago. That island may still be running, "
+                "and its writes will no longer be archived. To only look at the data, omit archive",
+                NotStored,
+                stacklevel=stacklevel + 1,
             )
 
 
@@ -150,8 +214,16 @@ def check_archive(
     url = settings.archive
     if url is None:
         return
-    folders = archive.folders(url)
+    with reaching_store(has_files=bool(republic)):
+        folders = archive.written_folders(url)
     if folders and root_of(folders[-1].republic) != root_of(republic):
+        if any(root_of(folder.republic) == root_of(republic) for folder in folders):
+            raise StorageError(
+                url,
+                f"it is now the archive of another island, {folders[-1].island!r}, which took it "
+                "over. These files may have writes that it is missing. To keep them, start with a "
+                "new archive. If the other island is the right one, restore into an empty folder",
+            )
         if source is None or not is_same(url_of(source), url):
             shown = redact_url(url)
             call = "restore(…, " if on_nodes else "embed(…, from_backup="
@@ -162,8 +234,9 @@ def check_archive(
             )
     check_encryption(url, encrypts=bool(settings.encrypt_to))
     check_atomic_writes(url)
-    test_file = f"{url}/.test-{uuid.uuid4().hex}"
-    write_bytes(test_file, b"test")
+    test_file = f"{url}/{TEST_PREFIX}{uuid.uuid4().hex}"
+    with reaching_store(has_files=bool(republic)):
+        write_bytes(test_file, b"test")
     try:
         if on_nodes:
             from paxos_ray.island.checks import failing_nodes
@@ -172,7 +245,9 @@ def check_archive(
             for address, reason in failing_nodes(try_node, test_file, settings):
                 raise StorageError(url, f"the node at {address} cannot use it: {reason}")
     finally:
-        delete([test_file])
+        # The archiver raises an alarm if this file stays and it cannot delete either.
+        with contextlib.suppress(StorageError), store_timeout(START_TIMEOUT_S):
+            delete([test_file])
 
 
 def _try_encrypting_on_node(test: str) -> str | None:
@@ -189,7 +264,8 @@ def _try_on_node(test: str) -> str | None:
     """Read the file `test`, and write one beside it. Returns None if that works on this node,
     otherwise the problem and its remedy. Other releases run this task by its name."""
     try:
-        problem = None if next(read_bytes([test])) == b"test" else "the content differs"
+        with store_timeout(START_TIMEOUT_S):
+            problem = None if next(read_bytes([test])) == b"test" else "the content differs"
     except StorageError as error:
         problem = error.why
     if problem is not None:

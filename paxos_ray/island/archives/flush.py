@@ -16,6 +16,7 @@ from paxos_ray.island.recovery import ask_holdings, marker, start_coordinator
 from paxos_ray.island.recovery_plan import of_latest_island
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.archives.layout import archiving_citizen
+from paxos_ray.storage.archives.writer import TAKEOVER_ADVICE, is_takeover
 from paxos_ray.storage.paths import is_url
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import actor_id
@@ -98,7 +99,7 @@ class ArchiveFlush:
         try:
             self._flush(deadline)
         except StorageError as error:
-            why = f"{error.why}. So the archive may lack the last writes. {_ADVICE}"
+            why = f"{error.why}. So the archive may lack the last writes. {_advice_for(error)}"
             raise StorageError(error.path, why) from None
         except TimedOut as error:
             raise TimedOut(f"island {self._name!r}: {error}. {_ADVICE}") from None
@@ -113,8 +114,9 @@ class ArchiveFlush:
             return
         except StorageError as error:
             why = f"{error.why}. So the archive may lack the last writes"
+            advice = _advice_for(error)
         except TimedOut as error:
-            why = str(error)
+            why, advice = str(error), _ADVICE
         if not self._has_citizens:
             raise StorageError(str(self.url), f"{why}. The island has ended")
         republic = next(iter(self._holdings.values())).identity.republic
@@ -123,7 +125,7 @@ class ArchiveFlush:
             start_coordinator(
                 self._name, self._credentials.under(republic), republic, self._holdings
             )
-        raise StorageError(str(self.url), f"{why}. {_ADVICE}. Its clients must attach again")
+        raise StorageError(str(self.url), f"{why}. {advice}. Its clients must attach again")
 
     @property
     def _has_citizens(self) -> bool:
@@ -206,6 +208,10 @@ class ArchiveFlush:
             if citizen is not None:
                 with contextlib.suppress(StorageError):
                     _archive(citizen, Deadline(min(_CLOSE_TIMEOUT_S, deadline.left_s() / 4)))
+
+
+def _advice_for(error: StorageError) -> str:
+    return TAKEOVER_ADVICE if is_takeover(error) else _ADVICE
 
 
 def _archive(citizen: Any, deadline: Deadline) -> Position | None:

@@ -11,6 +11,7 @@ import contextlib
 import sys
 import warnings
 from collections.abc import Iterator
+from contextlib import suppress
 
 import ray
 
@@ -114,6 +115,15 @@ def finish(
     except CallFailed as error:
         raise _first_ended(name, error) from None
     return sent
+
+
+def archive_state(name: str, first: Member) -> None:
+    """Have the first citizen start the archive with its state. Raises `TimedOut`."""
+    try:
+        with suppress(StorageError):  # the island retries, and raises an alarm
+            first.citizen.archive.remote().get()
+    except CallFailed as error:
+        raise _first_ended(name, error) from None
 
 
 def check_room_for_others(name: str, first: Member, settings: Settings, citizens: int) -> None:

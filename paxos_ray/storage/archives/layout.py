@@ -28,6 +28,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
@@ -39,6 +40,7 @@ from paxos_ray.machines.values.plain_pickle import loads
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.backups.container import Container, ContainerKind
 from paxos_ray.storage.locations import names_in, read_bytes
+from paxos_ray.storage.paths import is_url
 from paxos_ray.storage.rows import entry_of
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import StorageError
@@ -158,6 +160,17 @@ def folders(url: str) -> list[ArchiveFolder]:
     names = [name for name in names_in(url) if name != ENCRYPTION_MARKER]
     matches = [match for name in names if (match := _FOLDER_NAME.fullmatch(name))]
     return [folder_at(url, int(m[1]), m[2].replace("~", "+"), unquote(m[3])) for m in matches]
+
+
+def written_folders(url: str) -> list[ArchiveFolder]:
+    """The folders, or none if they only contain drafts, which a process leaves at a path if it
+    is killed during the archive's very first upload. Raises `StorageError`."""
+    found = folders(url)
+    return [] if all(map(_has_only_drafts, found)) else found
+
+
+def _has_only_drafts(folder: ArchiveFolder) -> bool:
+    return not is_url(folder.url) and not names_in(folder.url) and any(Path(folder.url).glob(".*"))
 
 
 def files(folder: ArchiveFolder) -> list[ArchiveFile]:

@@ -78,7 +78,7 @@ def find_restore_point(url: str, at: datetime | Position | None) -> RestorePoint
 
 
 def with_older_state(point: RestorePoint) -> RestorePoint | None:
-    """The same moment, reached from the span's previous state; None if there is none."""
+    """A way to this point's moment from the span's previous state; None if there is none."""
     older = [file for file in states(point.span_files) if file.at < point.state.at]
     if not older:
         return None

@@ -49,7 +49,14 @@ from paxos_ray.storage.backups.backup_file import KIND, about_state, value_names
 from paxos_ray.storage.backups.container import ContainerKind, ContainerWriter
 from paxos_ray.storage.backups.encryption import Encryption
 from paxos_ray.storage.backups.frames import framing_at
-from paxos_ray.storage.locations import delete, delete_drafts, names_in, write_bytes, writing
+from paxos_ray.storage.locations import (
+    delete,
+    delete_drafts,
+    names_in,
+    read_end,
+    write_bytes,
+    writing,
+)
 from paxos_ray.storage.paths import is_url
 from paxos_ray.storage.rows import Row, row_of
 from paxos_ray.wire.codec import seal
@@ -73,6 +80,7 @@ TAKEOVER_ADVICE = (
 )
 
 _WRITER_ID_LENGTH = 8  # a writer's random id follows the id of the launch
+_ZIP_END_SIGNATURE, _ZIP_END_BYTES = b"PK\x05\x06", 22  # the last record of a ZIP file
 _ROW_BYTES = 64  # the approximate size of a row without its body
 _MAX_DRAFT_AGE = timedelta(days=1)  # the drafts of killed processes are deleted after this time
 
@@ -128,8 +136,14 @@ def folder_to_continue(url: str, republic: str, launch: str, reach: Position) ->
 
 
 def _lacks_files(span_files: list[ArchiveFile]) -> bool:
-    """Whether a log file is missing that may follow the last state of this span."""
-    return any(file.missing for file in logs_after(states(span_files)[-1], span_files))
+    """Whether the span's last state is truncated, or a log file that may follow it is missing."""
+    state = states(span_files)[-1]
+    if any(file.missing for file in logs_after(state, span_files)):
+        return True
+    try:
+        return not read_end(state.url, _ZIP_END_BYTES).startswith(_ZIP_END_SIGNATURE)
+    except StorageError:  # the log must continue even if the store cannot serve this range
+        return False
 
 
 class ArchiveWriter:

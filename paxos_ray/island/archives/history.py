@@ -1,0 +1,60 @@
+"""Recognizes files that are older than their island's archive.
+
+Positions cannot show that: an outdated copy advances whenever it is opened, and its positions then
+mean other entries. So the files record each launch that had an archive, with the position at which
+they left it, and the archive's file names identify the launch that wrote them. The files are
+current if they went through the archive's last launch at least as far as the archive did."""
+
+from __future__ import annotations
+
+from paxos_ray.core.position import Position
+from paxos_ray.storage.archives.layout import folders, spans_in
+from paxos_ray.storage.archives.writer import last_launch_in
+from paxos_ray.storage.inventory import RestartPlan
+from paxos_ray.wire.settings import LaunchHistory, Settings
+from paxos_ray.wire.signing import recovery_count, root_of
+
+LAUNCH_NUMBER_DIGITS = 8
+"""A launch's id starts with its number. The rest is random."""
+
+_MAX_LAUNCHES = 100
+
+
+def launch_number(launch: str) -> int:
+    """The number of the launch with this id; 0 for releases whose launches had no ids."""
+    return int(launch[:LAUNCH_NUMBER_DIGITS] or 0)
+
+
+def history_after(last: Settings, plan: RestartPlan) -> LaunchHistory:
+    """The history of these files, including their `last` launch. Its first item need not have had
+    an archive: it marks where the record starts."""
+    history = last.history
+    if history and (last.archive is None or last.launch in dict(history)):
+        return history
+    reach = max(file.reach for file in plan.returning)
+    return (*history, (last.launch, (reach.government, reach.entry)))[-_MAX_LAUNCHES:]
+
+
+def end_of(launch: str, history: LaunchHistory, plan: RestartPlan) -> Position:
+    """The last position that these files can share with a launch that they went through."""
+    later_ends = (Position(*end) for id, end in history if id >= launch)
+    return next(later_ends, max(file.reach for file in plan.returning))
+
+
+def is_outdated(url: str, history: LaunchHistory, plan: RestartPlan) -> bool:
+    """Whether the archive has entries that these files are missing. Raises `StorageError`."""
+    own = [folder for folder in folders(url) if root_of(folder.republic) == root_of(plan.republic)]
+    if not own:
+        return False
+    folder = own[-1]
+    if folder.republic != plan.republic:
+        return recovery_count(folder.republic) >= recovery_count(plan.republic)
+    launch = last_launch_in(folder)
+    if launch is None:
+        return False
+    ends = dict(history)
+    should_be_recorded = any(launch_number(id) <= launch_number(launch) for id in ends)
+    if should_be_recorded and launch not in ends:
+        return True
+    end = end_of(launch, history, plan)
+    return any(span.last > end for span in spans_in(folder))

@@ -1,0 +1,203 @@
+"""Which folder may continue an archive: outdated copies, takeovers and `auto_restore`."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import time
+
+import pytest
+
+import paxos_ray
+from paxos_ray import InvalidArgument, MissingFiles, NameTaken, NotStored, StorageError
+from paxos_ray.citizen import archiver
+from paxos_ray.cli import main
+from paxos_ray.storage.archives.writer import ArchiveWriter
+from tests.island.ledgers import TINY, Ledgers, await_state_files
+from tests.support.extras import require
+from tests.support.soon import SOON_S, until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def archive(tmp_path):
+    return tmp_path / "archive"
+
+
+@pytest.fixture
+def server(embed, archive):
+    return lambda *name, **options: embed(*name, archive=archive, auto_restore=True, **options)
+
+
+def sell_and_stop(island, count=1):
+    sold = island.counter("sold").increment(count)
+    island.shutdown()
+    return sold
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
+@pytest.mark.parametrize("use", ["commands", "starts"])
+@pytest.mark.parametrize("copied", ["running", "stopped", "before the archive"])
+def test_using_an_outdated_folder_does_not_make_it_current(embed, archive, tmp_path, copied, use):
+    island = embed(archive=None if copied == "before the archive" else archive)
+    island.counter("sold").increment()
+    if copied != "running":
+        island.shutdown()
+    with island._running.server.citizen.state.lock:
+        subprocess.run(["cp", "-a", tmp_path / "state", tmp_path / "old"], check=True)
+    sell_and_stop(embed(archive=archive), 99)
+    for folder in [tmp_path / "old", tmp_path / "state"] * 3:
+        if use == "commands":
+            with pytest.raises(SystemExit, match="0"):
+                main(["status", "shop", "--address", str(folder)])
+        else:
+            embed(storage=folder).shutdown()
+    with pytest.raises(StorageError, match="the folder is an old copy"):
+        embed(storage=tmp_path / "old", archive=archive)
+    sell_and_stop(embed(archive=archive))
+    assert embed("copy", from_backup=archive).counter("sold").value() == 101
+
+
+def test_a_restored_folder_does_not_take_the_archive_back(embed, archive, tmp_path):
+    sell_and_stop(embed(archive=archive))
+    options = {"from_backup": archive, "archive": archive, "hold": False}
+    for folder in ("second", "third"):
+        sell_and_stop(embed(storage=tmp_path / folder, **options))
+    with pytest.raises(StorageError, match="took it over"):
+        embed(storage=tmp_path / "second", **options)
+
+
+def test_the_disk_is_lost_again_right_after_a_restore(embed, archive, tmp_path, monkeypatch):
+    sell_and_stop(embed(archive=archive))
+    write_state = ArchiveWriter.write_state
+    monkeypatch.setattr(ArchiveWriter, "write_state", lambda *a: time.sleep(2) or write_state(*a))
+    island = embed("second", from_backup=archive, archive=archive, hold=False)
+    assert list(archive.glob("*second/*.begin"))
+    island.counter("sold").increment(24)
+    applied = island.status().citizens[0].applied
+    until(lambda: (island.status().archive.position or (0, 0)) >= applied)
+    assert embed("third", from_backup=archive).counter("sold").value() == 25
+
+
+def test_a_restore_to_the_past_keeps_later_positions_restorable(embed, archive):
+    island = embed(archive=archive)
+    past = until(lambda: island.status().archive.position)
+    sell_and_stop(island, 5)
+    (span,) = paxos_ray.archived(archive)
+    embed("second", from_backup=archive, at=past, archive=archive, hold=False).shutdown()
+    assert embed("third", from_backup=archive, at=span.last).counter("sold").value() == 5
+
+
+def test_a_held_copy_warns_before_it_takes_a_live_archive(embed, archive, monkeypatch):
+    monkeypatch.setattr(archiver, "_SUPERSEDED_CHECK_INTERVAL_S", 0.0)
+    island = embed(archive=archive)
+    until(lambda: island.status().archive.position)
+    with pytest.warns(NotStored, match="may still be running"):
+        embed("copy", from_backup=archive, archive=archive).shutdown()
+    island.counter("sold").increment()
+    with pytest.raises(StorageError, match="with a new archive") as raised:
+        island.shutdown()
+    assert "leaves these writes" not in str(raised.value)
+    island.shutdown(archive=False)
+    with pytest.raises(StorageError, match=r"took it over.*with a new archive"):
+        embed(archive=archive)
+
+
+def test_one_program_creates_resumes_and_restores(server, tmp_path):
+    server().large_map("files").put("logo", b"pixels")
+    for sold, loses_disk in enumerate([False, True, True, False, False], 1):
+        island = server(create=sold == 1)
+        assert not island.status().held and island.large_map("files").get("logo") == b"pixels"
+        assert sell_and_stop(island) == sold
+        if loses_disk:
+            shutil.rmtree(tmp_path / "state")
+
+
+def test_auto_restore_never_starts_empty_by_mistake(embed, server, archive, tmp_path):
+    with pytest.raises(MissingFiles):
+        server(create=False)
+    with pytest.raises(StorageError, match="unmounted"):
+        embed(archive=tmp_path / "unmounted" / "archive", auto_restore=True)
+    sell_and_stop(server())
+    with pytest.raises(StorageError, match="another island, 'shop'"):
+        server("blog")
+    shutil.rmtree(tmp_path / "state")
+    next(archive.glob("*/*.begin")).unlink()
+    with pytest.raises(StorageError, match="missing"):
+        server()
+
+
+def test_auto_restore_checks_its_arguments(embed, server, archive):
+    for options in [{}, {"archive": archive, "from_backup": archive}]:
+        with pytest.raises(InvalidArgument, match="auto_restore"):
+            embed(auto_restore=True, **options)
+    with pytest.raises(InvalidArgument, match="auto_restore"):
+        embed(archive=archive, auto_restore="yes")
+    embed(archive=archive)
+    with pytest.raises(NameTaken, match="auto_restore"):
+        server()
+
+
+@pytest.mark.may_log("took over its archive")
+def test_an_idle_server_stops_when_its_archive_is_taken(embed, server, archive, monkeypatch):
+    monkeypatch.setattr(archiver, "_SUPERSEDED_CHECK_INTERVAL_S", 0.1)
+    island = server()
+    embed("successor", from_backup=archive, archive=archive, hold=False)
+    until(lambda: island._running.error)
+    with pytest.raises(StorageError, match="took over its archive"):
+        island.serve_forever()
+    with pytest.raises(StorageError, match="took it over"):
+        server()
+
+
+KILLED_DURING_UPLOAD = """
+import os, sys, paxos_ray
+from paxos_ray.storage.archives.writer import ArchiveWriter
+
+def write_state(self, position, span, anew, fill, *rest, write=ArchiveWriter.write_state):
+    fill = fill if sys.argv[1] == "after" else lambda _: os._exit(9)
+    write(self, position, span, anew, fill, *rest)
+    os._exit(9)
+
+ArchiveWriter.write_state = write_state
+paxos_ray.embed("shop", storage="state", archive="archive", auto_restore=True)
+"""
+
+
+@pytest.mark.parametrize("when", ["during", "after"])
+def test_a_kill_at_the_first_upload_needs_no_operator(server, tmp_path, when):
+    command = [sys.executable, "-c", KILLED_DURING_UPLOAD, when]
+    for sold, loses_disk in [(1, True), (2, False)]:
+        assert subprocess.run(command, cwd=tmp_path, timeout=SOON_S).returncode == 9
+        if loses_disk:
+            shutil.rmtree(tmp_path / "state")
+        assert sell_and_stop(server()) == sold
+        shutil.rmtree(tmp_path / "state")
+
+
+def test_auto_restore_needs_the_private_key_only_to_restore(server, tmp_path):
+    require("pyrage")
+    from pyrage.x25519 import Identity
+
+    key = Identity.generate()
+    options = {"encrypt_to": str(key.to_public())}
+    assert [sell_and_stop(server(**options)) for _ in range(2)] == [1, 2]
+    shutil.rmtree(tmp_path / "state")
+    with pytest.raises(StorageError, match="decrypt_with"):
+        server(**options)
+    assert sell_and_stop(server(**options, decrypt_with=str(key))) == 3
+
+
+def test_auto_restore_keeps_the_rows_of_a_state_file(embed, server, tmp_path):
+    island = embed(limits=TINY)
+    ledgers = Ledgers(island)
+    ledgers.add(island)
+    await_state_files(island)
+    island.shutdown()
+    for _ in range(3):
+        island = server(limits=TINY)
+        ledgers.check(island)
+        island.shutdown()
+        shutil.rmtree(tmp_path / "state")
