@@ -23,7 +23,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.extras import MUST
-from tests.support.soon import until
+from tests.support.soon import SOON_S, until
 
 CLIENT_PACKAGES = {"s3": "s3fs", "sftp": "paramiko", "webdav": "webdav4"}
 
@@ -125,7 +125,8 @@ def _client_environment(protocol: str, address: str, folder: Path) -> dict[str, 
         return {"FSSPEC_SFTP": json.dumps({"allow_agent": False, "look_for_keys": False})}
     if protocol == "webdav":
         options = {"base_url": f"http://{_USER}:{_PASSWORD}@{address}", "trust_env": False}
-        return {"FSSPEC_WEBDAV": json.dumps(options)}
+        return {"FSSPEC_WEBDAV": json.dumps(options | {"timeout": SOON_S})}
+    timeouts = {"read_timeout": SOON_S}  # on a busy machine, rclone joins an upload's parts slowly
     return {
         "AWS_ACCESS_KEY_ID": _USER,
         "AWS_SECRET_ACCESS_KEY": _PASSWORD,
@@ -135,7 +136,7 @@ def _client_environment(protocol: str, address: str, folder: Path) -> dict[str, 
         "AWS_CONFIG_FILE": str(folder / "none"),
         "AWS_SHARED_CREDENTIALS_FILE": str(folder / "none"),
         # fsspec caches clients by their options, so this gives each server its own client.
-        "FSSPEC_S3": json.dumps({"endpoint_url": f"http://{address}"}),
+        "FSSPEC_S3": json.dumps({"endpoint_url": f"http://{address}", "config_kwargs": timeouts}),
     }
 
 
@@ -153,13 +154,14 @@ def running_store(protocol: str, folder: Path) -> Iterator[Store]:
     # Without the directory cache, the server sees the changes that a test makes in `root`.
     command = [rclone, "serve", protocol, "data", f"--addr={_HOST}:0", "--dir-cache-time=0"]
     if protocol == "s3":
-        command += [f"--auth-key={_USER},{_PASSWORD}", "--no-cleanup"]
+        command += [f"--auth-key={_USER},{_PASSWORD}", "--no-cleanup", "--etag-hash="]
     else:
         command += [f"--user={_USER}", f"--pass={_PASSWORD}"]
+    environment = {"HOME": str(folder), "GOMAXPROCS": "1"}
     log = folder / "server.log"
     with log.open("w") as output:
         server = subprocess.Popen(
-            command, cwd=folder, env={"HOME": str(folder)}, stdout=output, stderr=output
+            command, cwd=folder, env=environment, stdout=output, stderr=output
         )
     store = None
     try:

@@ -25,6 +25,7 @@ from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, filesystem_of
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.locations import (
     check_atomic_writes,
+    check_parent,
     delete,
     read_bytes,
     store_timeout,
@@ -62,8 +63,13 @@ def archived(url: PathName) -> tuple[ArchivedSpan, ...]:
     and archives its state again if any is gone. One loss goes unnoticed: that of the very last
     objects at a URL, if the island ended without `shutdown`.
 
-    Raises `StorageError` if it cannot be read, `InvalidArgument`."""
-    return tuple(archive.spans(url_of(url, "an archive")))
+    Raises `StorageError` if it cannot be read, or if a URL's bucket or parent directory does not
+    exist; `InvalidArgument`."""
+    location = url_of(url, "an archive")
+    spans = tuple(archive.spans(location))
+    if not spans and is_url(location):  # a path's parents are created with the archive
+        check_parent(location)
+    return spans
 
 
 def archive_of(archive: PathName | None) -> str | None:
