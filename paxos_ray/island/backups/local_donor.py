@@ -42,11 +42,11 @@ class LocalDonor:
 
     def parts(self) -> Iterator[CopyPart]:
         """See `Donor.parts`."""
-        position = CopyPosition()
         await_erasures(self._request)
-        while "part" in (answer := self._read_rows(position)):
+        pending = self._read_rows(CopyPosition())
+        while "part" in (answer := _result(pending)):
             part = part_of(answer["part"])
-            position = part.after
+            pending = self._read_rows(part.after)  # read while this part is being compressed
             yield part
         self._frozen = Frozen(*answer["snapshot"])
 
@@ -70,19 +70,26 @@ class LocalDonor:
         """See `Donor.rows_until`."""
         return Position(*self._frozen.position)
 
-    def _read_rows(self, position: CopyPosition) -> RowsAnswer:
-        return self._request(ReadRows(position=(*position,), with_references=True, streamed=True))
+    def _read_rows(self, position: CopyPosition) -> Future[RowsAnswer]:
+        return self._send(ReadRows(position=(*position,), with_references=True, streamed=True))
 
     def _request(self, request: Request[A]) -> A:
+        return _result(self._send(request))
+
+    def _send(self, request: Request[A]) -> Future[A]:
         self._client.check()
         # Not in this thread, where Ctrl-C could interrupt the copying of the state.
         answer: Future[A] = Future()
         ask = self._client.coordinator.ask
         shared_loop().call_soon_threadsafe(request.send, ask, partial(settle, answer))
-        try:
-            return answer.result()
-        except LookupError:
-            raise TimedOut("its snapshot has failed or expired") from None
+        return answer
+
+
+def _result(answer: Future[A]) -> A:
+    try:
+        return answer.result()
+    except LookupError:
+        raise TimedOut("its snapshot has failed or expired") from None
 
 
 def only_donor(
