@@ -1,6 +1,8 @@
 """Fills an embedded island, then writes a backup for each line of input. Runs with either release.
 A line is empty or contains a public key."""
 
+# ruff: noqa: T201 - the benchmark reads this output
+
 from __future__ import annotations
 
 import json

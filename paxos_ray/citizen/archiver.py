@@ -25,6 +25,7 @@ from paxos_ray.machines.operations import Batch, Pass, decode
 from paxos_ray.retry import Backoff
 from paxos_ray.serving.applied_log import AppliedLog
 from paxos_ray.serving.pauses import Pacer
+from paxos_ray.storage.archives.encrypted import key_id_of
 from paxos_ray.storage.archives.writer import ArchiveWriter, is_takeover
 from paxos_ray.storage.copy_totals import PassingParts, WrongTotals
 from paxos_ray.storage.state_copy import END_OF_PARTS, CopyPart, CopyPosition
@@ -413,6 +414,10 @@ class Archiver:
             self._top, self._span, self._has_state = position, self._writer.new_span(), False
             self._log_bytes = 0
             self._values.open()
+            # After a key rotation, the new key cannot read the values that are already archived.
+            while key_id_of(self._span) is not None and self._values.behind:
+                self._check_not_stopped()
+                self._values.catch_up(_VALUES_PER_STEP_S)
         span = self._span
         until: Position | None = None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import sys
 from base64 import b64decode
 from contextlib import suppress
@@ -13,7 +14,9 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, Limits, StorageError, verify
 from paxos_ray.storage.archives.layout import ENCRYPTION_MARKER
+from paxos_ray.storage.archives.writer import ArchiveWriter
 from tests.durable.customers import PLACES, Customer, fill, marker, places_in
+from tests.shown import not_printed, programs
 from tests.storage.archives import writer
 from tests.support.backup_files import description_of, new_key, unpacked_members
 from tests.support.soon import await_status
@@ -183,3 +186,36 @@ def test_only_keys_need_pyrage(embed, tmp_path, monkeypatch):
     assert verify(backup.url).is_intact
     with pytest.raises(StorageError, match="pip install 'pyrage"):
         embed("other", encrypt_to=KEY.public)
+
+
+def test_a_rotation_uploads_the_large_values_before_the_state(embed, tmp_path, monkeypatch):
+    """Otherwise a disk that is lost in between leaves a moment that the new key restores without
+    its values."""
+    options = {"archive": tmp_path / "archive", "auto_restore": True}
+    island = embed(encrypt_to=KEY.public, **options)
+    island.large_map("files").put("logo", b"pixels")
+    island.shutdown()
+    write_state, value_counts = ArchiveWriter.write_state, []
+
+    def counting(*arguments):
+        value_counts.append(len(list(tmp_path.glob("archive/values/*-*"))))
+        write_state(*arguments)
+
+    monkeypatch.setattr(ArchiveWriter, "write_state", counting)
+    embed(encrypt_to=NEW_KEY.public, **options).shutdown()
+    assert value_counts == [2]
+
+    options |= {"storage": tmp_path / "new disk", "encrypt_to": NEW_KEY.public}
+    with pytest.raises(StorageError, match="decrypt_with"):
+        embed(**options)
+    island = embed(decrypt_with=NEW_KEY.private, **options)
+    assert island.large_map("files").get("logo") == b"pixels"
+
+
+@pytest.mark.slow
+def test_the_example_of_the_guide(tmp_path):
+    (tmp_path / "shop.pub").write_text(f"{KEY.public}\n")
+    (tmp_path / "shop.key").write_text(f"# public key: {KEY.public}\n{KEY.private}\n")
+    (program,) = programs("docs/encryption.md")
+    command = [sys.executable, "-W", "error", "-c", program]
+    assert not_printed(program, subprocess.check_output(command, cwd=tmp_path, text=True)) == []

@@ -263,7 +263,7 @@ paxos_ray.restore(name, backup, 1, storage=storage)
     "moment",
     [
         ("paxos_ray.island.backups.saved_state", "BackupFile", "1"),
-        ("paxos_ray.island.backups.large_values", "read_bytes", "2"),
+        ("paxos_ray.island.backups.large_values", "read_value", "2"),
     ],
     ids=["state", "values"],
 )

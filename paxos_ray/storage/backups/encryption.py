@@ -40,7 +40,7 @@ def parse_recipients(encrypt_to: object) -> tuple[str, ...]:
     """Validate the argument `encrypt_to` and return its public keys, sorted."""
     if encrypt_to is None:
         return ()
-    keys = encrypt_to if isinstance(encrypt_to, list | tuple) else [encrypt_to]
+    keys: Sequence[Any] = encrypt_to if isinstance(encrypt_to, list | tuple) else [encrypt_to]
     advice = "pass an age public key such as 'age1…', which `age-keygen -y KEY_FILE` prints"
     if not keys or not all(isinstance(key, str) for key in keys):
         raise InvalidArgument(f"encrypt_to must be a string or a non-empty list of them: {advice}")
