@@ -75,7 +75,7 @@ def remove(directory: Path) -> None:
 
 
 def _path(directory_file: int) -> str:
-    return f"/proc/self/fd/{directory_file}/{NAME}"
+    return f"{system.PROC}/self/fd/{directory_file}/{NAME}"
 
 
 def _lock(kind: int, key: bytes) -> bytes:

@@ -39,7 +39,13 @@ class Cart:
 
 @pytest.fixture
 def client():
-    return Mock(closed_by=None, is_in_host=False, session="first", flow_control=FlowControl(100))
+    return Mock(
+        closed_by=None,
+        is_in_host=False,
+        is_folder_client=False,
+        session="first",
+        flow_control=FlowControl(100),
+    )
 
 
 @pytest.fixture
