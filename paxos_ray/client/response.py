@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final, Generic, Self, TypeVar
 
+from paxos_ray.client import program_waits
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
@@ -195,11 +196,15 @@ class Response(Generic[T], metaclass=_WithAdvice):
         """Register a callback. Both this method and `set_result` write before they read, so one of
         them always sees the other."""
         self._callbacks.append(callback)
+        if program_waits.is_recording:
+            program_waits.note_response(self)
         if self._done:
             callback()
 
     def _forget(self, callback: Callable[[], object]) -> None:
         """Remove a callback."""
+        if program_waits.is_recording:
+            program_waits.responses.discard(self)
         if self._callbacks:
             with contextlib.suppress(ValueError):  # it was called
                 self._callbacks.remove(callback)

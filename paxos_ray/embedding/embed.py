@@ -117,9 +117,9 @@ def embed(
       `Island.release`. By default it is held, since it would repeat the payments and mails of the
       original. A later start with False releases it, too.
     - `grace_s`: how long a stop waits for running steps and methods, and for this program's pending
-      calls, in seconds. Meanwhile no new step starts unless that work waits for it, but clients can
-      still start runs and send signals. Ctrl-C ends the wait. Defaults to 0, which leaves running
-      work about a second. Interrupted steps run again on the next start.
+      calls, in seconds. Meanwhile no new step starts unless that work waits for it or its run could
+      time out. Clients can still start runs and send signals. Ctrl-C ends the wait. Defaults to 0,
+      which leaves running work about a second. Interrupted steps run again on the next start.
     - `timeout_s`: how long to wait for another process that owns the island, in seconds. By
       default, waits 5 seconds, or, if that process is shutting down, 60 seconds plus its `grace_s`.
       Reading the files has no timeout.

@@ -11,7 +11,7 @@ import weakref
 from contextlib import suppress
 from importlib import import_module
 
-from paxos_ray.client import program_end
+from paxos_ray.client import program_end, program_waits
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.embedding import archive_exit, shutdown, signals
@@ -26,12 +26,13 @@ _SENTRY_TIMEOUT_S = 2.0
 _WAIT_INTERVAL_S = 0.1
 
 _latest_notice = object()
+_hold = Deadline(0)
 _parents_islands: list[RunningIsland] = []  # so that their finalizers do not run in a forked child
 
 
 def stop_with_program(island: RunningIsland) -> None:
     """Have this island stopped also if the program ends without its exit handlers."""
-    signals.handle(signals.Observer(_on_signal, _stop_from_handler, _has_grace_period))
+    signals.handle(signals.Observer(_on_signal, _drain, _stop_from_handler, _has_grace_period))
     # Executors shut down before `atexit`, in hooks that they register on import. The last one
     # registered runs first.
     import_module("concurrent.futures.thread")
@@ -84,16 +85,25 @@ def _note_ending() -> None:
         island.note_ending()
 
 
-def _note_stopping() -> None:
-    """Hold failures, and count the end of the process as orderly, until `_live_on`."""
-    global _latest_notice
-    if live_islands:
-        _latest_notice = object()
-        for island in _started_islands():
-            island.shutdown.state.holds_failures = True
-        _note_ending()
-        loop = shared_loop()
-        loop.call_soon_threadsafe(loop.call_later, program_stop.HOLD_S, _live_on, _latest_notice)
+def _note_stopping(is_likely: bool = True) -> None:
+    """Count the end of the process as orderly until `_live_on`. Hold failures until then, too, or
+    only briefly unless a stop `is_likely`."""
+    global _latest_notice, _hold
+    if not live_islands:
+        return
+    notice = _latest_notice = object()
+    states = [island.shutdown.state for island in _started_islands()]
+    hold_s = program_stop.HOLD_S if is_likely else program_stop.BRIEF_HOLD_S
+    if any(state.holds_failures for state in states):
+        hold_s = max(hold_s, _hold.left_s())
+    _hold = Deadline(hold_s)
+    program_waits.reset(records=True)
+    for state in states:
+        state.holds_failures = True
+    _note_ending()
+    loop = shared_loop()
+    loop.call_soon_threadsafe(loop.call_later, hold_s, _end_hold, notice)
+    loop.call_soon_threadsafe(loop.call_later, program_stop.HOLD_S, _live_on, notice)
 
 
 def _on_signal(number: int) -> None:
@@ -102,7 +112,8 @@ def _on_signal(number: int) -> None:
             island.shutdown.end_grace()
         if is_interactive():
             return
-    _note_stopping()
+    is_reload = number == signal.SIGHUP and callable(signal.getsignal(number))
+    _note_stopping(is_likely=not is_reload)
 
 
 def is_interactive() -> bool:
@@ -111,19 +122,18 @@ def is_interactive() -> bool:
     return hasattr(sys, "ps1") and not hasattr(sys.modules.get("__main__"), "__file__")
 
 
+def _end_hold(notice: object) -> None:
+    if notice is _latest_notice:
+        program_waits.reset(records=False)
+        for island in _started_islands():
+            island.shutdown.resume()
+
+
 def _live_on(notice: object) -> None:
     """Resume the islands of a program that has not exited, so failures and crashes count again."""
-    if notice is not _latest_notice:
-        return
-    islands = _started_islands()
-    # Python waits for the thread pools of steps. If one of them waits for a run, holding that
-    # run's failure forever would keep the program from exiting.
-    is_exiting = not (threading.main_thread().is_alive() or _program_threads())
-    if is_exiting and not any(island.shutdown.has_waiting_steps() for island in islands):
-        _note_stopping()
-        return
-    for island in islands:
-        island.resume()
+    if notice is _latest_notice:
+        for island in _started_islands():
+            island.resume()
 
 
 def _program_threads() -> set[threading.Thread]:
@@ -143,11 +153,22 @@ def _on_main_thread_exit() -> None:
     if _archived_islands():
         archive_exit.keep_stores_usable()
     with suppress(KeyboardInterrupt):
-        _note_stopping()
-        if _program_threads() <= _executor_threads():  # any other thread may still need new steps
+        signals.await_delayed_signal()
+        if _program_threads() <= _executor_threads():
             finish_running_work()
+        else:  # the program continues in another thread
+            _note_stopping(is_likely=False)
+        atexit.register(_note_stopping)  # precedes the program's own exit handlers
         for island in _started_islands():
             island.shutdown.flush_failure_log()
+
+
+def _drain() -> None:
+    """The part of a stop by a fatal signal during which the main thread keeps running."""
+    finish_running_work()
+    for island in _started_islands():
+        island.shutdown.end_grace(by_ctrl_c=False)
+        island.shutdown.flush_failure_log()
 
 
 def _stop_from_handler() -> None:
@@ -163,17 +184,11 @@ def _stop_from_handler() -> None:
         finally:
             has_stopped.set()
 
-    def wait(deadline: Deadline) -> None:
-        while not (has_stopped.is_set() or deadline.expired):
-            has_stopped.wait(_WAIT_INTERVAL_S)
-
-    grace_s = max((island.shutdown.grace_s for island in _started_islands()), default=0.0)
-    with suppress(KeyboardInterrupt):  # it ends only the grace period
-        threading.Thread(target=stop, name="paxos_ray stop", daemon=True).start()
-        if grace_s:
-            wait(Deadline(grace_s + shutdown.RECORD_TIMEOUT_S))
+    threading.Thread(target=stop, name="paxos_ray stop", daemon=True).start()
     archive_s = archive_exit.TIMEOUT_S if _archived_islands() else 0.0
-    wait(Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S + archive_s))
+    deadline = Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S + archive_s)
+    while not (has_stopped.is_set() or deadline.expired):
+        has_stopped.wait(_WAIT_INTERVAL_S)
 
 
 def _stop_all() -> None:
@@ -197,6 +212,7 @@ def _stop_all() -> None:
 def _leave_to_parent() -> None:
     islands = live_islands.copy()
     live_islands.clear()
+    program_waits.reset(records=False)
     if islands:
         keep_inherited()
     _parents_islands.extend(islands)

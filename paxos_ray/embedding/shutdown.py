@@ -9,11 +9,13 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime.program_stop import ProgramStop
+from paxos_ray.embedding import signals
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
 
@@ -32,6 +34,10 @@ RECORD_TIMEOUT_S = 5.0
 FLUSH_TIMEOUT_S = 5.0
 """How long a stop waits for the handlers of the failure log."""
 
+RESTART_S = 60.0
+"""How soon after its grace period an island is expected to be running again."""
+
+_WARNING_DELAY_S = 2.0
 _COMMIT_TIMEOUT_S = 0.2
 _POLL_INTERVAL_S = 0.02
 _LOOP_TIMEOUT_S = 0.5
@@ -47,10 +53,12 @@ class Shutdown:
 
     def __init__(self, client: Client, grace_s: float) -> None:
         self.grace_s = grace_s
-        self.state: ProgramStop[StopGuard] = ProgramStop(self._is_own_caller)
+        self.state: ProgramStop[StopGuard] = ProgramStop(self._is_own_caller, self._awaited)
         self._client = client
         self._grace: Deadline | None = None
         self._is_waiting = False
+        self._warning_due = Deadline(None)
+        self._was_cut_short = False
         self._flush_left_s = FLUSH_TIMEOUT_S
         self._pending_calls: set[Response[Any]] = set()  # when the grace period started
 
@@ -65,15 +73,23 @@ class Shutdown:
         if not self.grace_s or self._grace is not None or self._client.closed:
             return
         self._grace = Deadline(self.grace_s)
+        self.state.restart_ms = 1000 * (time.time() + self.grace_s + RESTART_S)
         self.state.is_draining = True
         if _in_loop(self._start_draining, default=True):
-            log.log(
-                logging.WARNING if os.isatty(2) else logging.INFO,  # a person is waiting
-                "island %r is stopping, and is waiting up to %g s for running work. Press Ctrl-C "
-                "to stop immediately",
-                self._client.island,
-                self.grace_s,
-            )
+            if os.isatty(2):  # a person is waiting
+                self._log_wait(logging.WARNING)
+            else:
+                self._log_wait(logging.INFO)
+                self._warning_due = Deadline(_WARNING_DELAY_S)
+
+    def _log_wait(self, level: int) -> None:
+        log.log(
+            level,
+            "island %r is stopping, and is waiting up to %g s for running work. Press Ctrl-C to "
+            "stop immediately",
+            self._client.island,
+            self.grace_s,
+        )
 
     def await_grace(self) -> None:
         """Wait until the running work is finished and recorded, or the grace period is over."""
@@ -86,22 +102,21 @@ class Shutdown:
         finally:
             self._is_waiting = False
 
-    def end_grace(self) -> None:
+    def end_grace(self, *, by_ctrl_c: bool = True) -> None:
         """Cut the grace period short, if it has started. Safe in a signal handler."""
         if (grace := self._grace) is not None:
+            self._was_cut_short |= by_ctrl_c and not grace.expired
             grace.at = time.monotonic()
 
     def resume(self) -> None:
         """Return to normal operation, because the program survived."""
         if not self.is_active:
             self._grace = None
+            self._warning_due = Deadline(None)
+            self._was_cut_short = False
             self._pending_calls = set()
             self._flush_left_s = FLUSH_TIMEOUT_S
             self.state.resume()
-
-    def has_waiting_steps(self) -> bool:
-        """Whether a running step waits for an actor or a run. Call it in the event loop."""
-        return any(any(guard.awaited_by_steps()) for guard in self.state.guards)
 
     def flush_failure_log(self) -> None:
         """Wait until the recorded failures are logged. All calls of one stop share a timeout."""
@@ -122,18 +137,17 @@ class Shutdown:
     def log_unfinished(self) -> None:
         """Log the work that the stop interrupts and the calls that it drops, if there are any."""
         losses: list[str] = _in_loop(self._describe_losses, default=[])
-        if losses:
-            log.warning(
-                "stopping island %r %s. To let work finish, %s",
-                self._client.island,
-                "; ".join(losses),
-                f"raise grace_s (now {self.grace_s:g})"
-                if self.grace_s
-                else "pass grace_s to embed",
-            )
+        if not losses:
+            return
+        fix = f"raise grace_s (now {self.grace_s:g})" if self.grace_s else "pass grace_s to embed"
+        advice = "" if self._was_cut_short else f". To let work finish, {fix}"
+        log.warning("stopping island %r %s%s", self._client.island, "; ".join(losses), advice)
 
     def _wait_while(self, condition: Callable[[], bool], deadline: Deadline) -> None:
         while not (deadline.expired or self._client.closed) and _in_loop(condition, default=True):
+            if deadline is self._grace and self._warning_due.expired:
+                self._warning_due = Deadline(None)
+                self._log_wait(logging.WARNING)
             time.sleep(_POLL_INTERVAL_S)
 
     def _is_own_caller(self, group: str, id: str) -> bool:
@@ -154,6 +168,37 @@ class Shutdown:
             guard.tick()
         self._pending_calls = {response for response, _ in self._unanswered()}
         return self._is_running()
+
+    def _awaited(self) -> set[ActorName]:
+        """The actors that the program waits for, directly or not, unless it stops regardless."""
+        if self.is_active or signals.is_dying():
+            return set()
+        awaited: set[ActorName] = set()
+        unvisited = list(self._directly_awaited())
+        while unvisited:
+            actor = unvisited.pop()
+            if actor not in awaited:
+                awaited.add(actor)
+                for guard in self.state.guards:
+                    unvisited += guard.awaited_by(actor)
+        return awaited
+
+    def _directly_awaited(self) -> Iterator[ActorName]:
+        from paxos_ray.durable.calling.caller import ActorCaller
+
+        for wait in program_waits.runs.copy().values():
+            if wait.island == self._client.island:
+                yield ActorName(wait.group, wait.key)
+        responses = {response for response in program_waits.responses.copy() if response.is_awaited}
+        if not responses:
+            return
+        for response, actor in self._unanswered():
+            if actor is not None and response in responses:
+                yield actor
+        for group, caller in self._client.callers.copy().items():
+            if isinstance(caller, ActorCaller):
+                for response in responses & caller.run_keys.keys():
+                    yield ActorName(group, caller.run_keys[response])
 
     def _has_work(self) -> bool:
         return self._is_running() or self._is_recording()

@@ -14,11 +14,18 @@ import os
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable
+from contextlib import suppress
+from traceback import walk_stack
 from types import FrameType
 from typing import Any, NamedTuple
 
+from paxos_ray.retry import Deadline
+
 _SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
+_LOGGING_TIMEOUT_S = 1.0
+_LOGGING_POLL_S = 0.001
 
 _native: Any = sys.modules["_signal"]
 _set_handler = _native.signal
@@ -28,15 +35,17 @@ _fork = threading.local()
 
 
 class Observer(NamedTuple):
-    """`note` receives each signal. `stop` is called before a signal kills the program. A repeated
-    signal does not wait for that, unless `is_graceful` returns True."""
+    """`note` receives each signal. Before a signal kills the program, `drain` is called in another
+    thread if `is_graceful` returns True. Then `stop` is called, with the main thread suspended."""
 
     note: Callable[[int], None]
+    drain: Callable[[], None]
     stop: Callable[[], None]
     is_graceful: Callable[[], bool]
 
 
 _observer: Observer | None = None
+_delay: threading.Thread | None = None  # the thread that will send a fatal signal again
 
 
 class _Handler:
@@ -44,23 +53,69 @@ class _Handler:
 
     def __init__(self, original: Any, observer: Observer) -> None:
         self.original = original
+        self.is_fatal = False
         self._observer = observer
-        self._is_stopping = False
+        self._is_busy = False
+        self._logging_deadline: Deadline | None = None
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
         self._observer.note(number)
         if callable(self.original):
             self.original(number, frame)
-        elif not self._is_stopping:
-            self._is_stopping = True
+        elif not self._is_busy:
+            self._is_busy = True
+            # The main thread may hold a lock that steps need, so it runs during the grace period.
+            needs_drain = not self.is_fatal and self._observer.is_graceful()
+            self.is_fatal = True
+            with suppress(RuntimeError):  # no thread can start
+                if needs_drain:
+                    self._resend_after(self._observer.drain, number)
+                    return
+                if self._must_finish_logging(frame):
+                    self._resend_after(lambda: time.sleep(_LOGGING_POLL_S), number)
+                    return
+            self._die(number)
+
+    def _must_finish_logging(self, frame: FrameType | None) -> bool:
+        """The stop itself logs, so it avoids suspending the main thread inside a log handler."""
+        self._logging_deadline = self._logging_deadline or Deadline(_LOGGING_TIMEOUT_S)
+        modules = (caller.f_globals.get("__name__") for caller, _ in walk_stack(frame))
+        return "logging" in modules and not self._logging_deadline.expired
+
+    def _resend_after(self, wait: Callable[[], None], number: int) -> None:
+        global _delay
+
+        def resend() -> None:
             try:
-                if not self._observer.is_graceful():
-                    _set_handler(number, _native.SIG_DFL)
-                self._observer.stop()
+                wait()
             finally:
+                self._is_busy = False
+                os.kill(os.getpid(), number)
+
+        _delay = threading.Thread(target=resend, name="paxos_ray signal", daemon=True)
+        _delay.start()
+
+    def _die(self, number: int) -> None:
+        try:
+            if not self._observer.is_graceful():  # a repeated signal kills immediately
                 _set_handler(number, _native.SIG_DFL)
-                signal.raise_signal(number)
-                os._exit(128 + number)  # the first process of a container is immune
+            self._observer.stop()
+        finally:
+            _set_handler(number, _native.SIG_DFL)
+            signal.raise_signal(number)
+            os._exit(128 + number)  # the first process of a container is immune
+
+
+def is_dying() -> bool:
+    """Whether the program has received a signal that will kill it."""
+    handlers = map(_get_handler, _SIGNALS)
+    return any(isinstance(handler, _Handler) and handler.is_fatal for handler in handlers)
+
+
+def await_delayed_signal() -> None:
+    """Call this when the main thread exits, so that a fatal signal still kills the program."""
+    while _delay is not None and _delay.is_alive():
+        _delay.join()
 
 
 def handle(observer: Observer) -> None:

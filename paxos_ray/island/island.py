@@ -407,7 +407,9 @@ class Island(IslandActors):
         whether it has an archive. Any other one ends the island with only a warning in the log, and
         so does one that lacks the island's secret.
 
-        An embedded island stops, and gives up its folder: `embed` or `launch` starts it again. What
+        An embedded island first waits for running work, for up to the `grace_s` passed to `embed`.
+        That time does not count toward `timeout_s`. Call this before closing clients that steps
+        use. The island then stops and releases its folder: `embed` or `launch` restarts it. What
         its archive lacks stays in its files, and is archived at the next start.
 
         A second call does nothing, even if a new island has the name by then. Raises `TimedOut`,

@@ -3,58 +3,14 @@
 import logging
 import signal
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import paxos_ray
-from paxos_ray import step
 from paxos_ray.embedding import ownership, program, running, shutdown
-from paxos_ray.island.island import Island
+from tests.embedding.stopping_jobs import LONG_GRACE_S, Job, other_client, start_stopping
 from tests.support.soon import SOON_S, until
-
-LONG_GRACE_S = 4 * SOON_S
-
-
-def work(folder, name):
-    """Count the start, wait for the file `go`, and fail if the file `broken` exists."""
-    with (folder / name).open("a") as starts:
-        starts.write(".")
-    while not (folder / "go").exists():
-        time.sleep(0.005)
-    if (folder / "broken").exists():
-        raise OSError("the client is closed")
-    return name
-
-
-def call_child(folder):
-    work(folder, "parent")
-    return paxos_ray.attach("shop").actors("jobs")["child"].run(folder, "child")
-
-
-class Job:
-    count = 0
-
-    def add(self, seconds=0):
-        time.sleep(seconds)
-        self.count += 1
-        return self.count
-
-    def handle(self, folder, name):
-        return work(folder, name)
-
-    @paxos_ray.workflow
-    async def run(self, folder, name, **options):
-        return await step.options(**options)(work, folder, name)
-
-    @paxos_ray.workflow
-    async def parent(self, folder, detached):
-        return await step.options(detached=detached)(call_child, folder)
-
-    @paxos_ray.workflow
-    async def listen(self):
-        return await paxos_ray.context().receive("word")
 
 
 @pytest.fixture
@@ -62,17 +18,6 @@ def threads(tmp_path):
     with ThreadPoolExecutor() as pool:
         yield pool
         (tmp_path / "go").touch()
-
-
-def start_stopping(island, threads):
-    stopping = threads.submit(island.shutdown)
-    guards = island._running.shutdown.state.guards
-    until(lambda: all(guard._steps.is_draining for guard in guards.copy()))
-    return stopping
-
-
-def other_client(island):
-    return Island("shop", island._running.new_client()).actors("jobs")
 
 
 def test_clients_are_served_but_start_no_step_and_do_not_prolong_it(embed, tmp_path, threads):
@@ -92,12 +37,12 @@ def test_clients_are_served_but_start_no_step_and_do_not_prolong_it(embed, tmp_p
     jobs["message"].handle.send(tmp_path, "message")
     listening = jobs["listener"].listen.start()
     listening.signal("word", "hello")
-    assert listening.result(SOON_S) == "hello"
     (tmp_path / "go").touch()
     stopping.result(SOON_S)
     assert not (tmp_path / "new").exists()
     assert not (tmp_path / "message").exists()
     restarted = embed().actors("jobs", Job)
+    assert restarted.run("listener", listening.id).result(SOON_S) == "hello"
     for name in ("old", "new"):
         assert restarted.run(name, "1").result(SOON_S) == name
         assert (tmp_path / name).read_text() == "."

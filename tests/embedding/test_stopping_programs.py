@@ -119,6 +119,8 @@ UVICORN = """
 """
 
 ASYNCIO = """
+    from paxos_ray.durable.runtime import program_stop
+    program_stop.BRIEF_HOLD_S = 60
     work = use_client
 
     async def main():
@@ -209,6 +211,7 @@ SERVING = """
 
 # Python 3.11 forgets an unhandled Ctrl-C if any thread calls `eval` afterward, as imports do.
 EXIT_CODES = {None: [0], signal.SIGINT: [-signal.SIGINT, 1], signal.SIGTERM: [-signal.SIGTERM]}
+WAIT_WARNING = "WARNING:paxos_ray:island 'shop' is stopping"
 
 
 def await_grace_period(programs):
@@ -224,16 +227,17 @@ def test_running_work_finishes_in_the_grace_period(programs, number):
     with (programs.folder / "notes").open("a") as notes:
         notes.write("finish\n")
     assert program.wait(SOON_S) in EXIT_CODES[number]
-    assert "WARNING" not in programs.output
+    assert programs.output.count("WARNING") == programs.output.count(WAIT_WARNING) <= 1
     check_restart(programs, charged_by="first")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_ctrl_c_ends_the_grace_period(programs, number):
     program = start_and_signal(programs, GRACEFUL + SERVING, number)
-    await_grace_period(programs)
+    until(lambda: WAIT_WARNING in programs.output)
     program.send_signal(signal.SIGINT)
     assert program.wait(SOON_S) in EXIT_CODES[number]
+    assert "raise grace_s" not in programs.output
     assert "interrupted 3 steps" in programs.output
     check_restart(programs, charged_by="second")
 
@@ -272,6 +276,13 @@ def test_a_stop_flushes_the_failure_log(programs, stop):
     programs.write("app.py", SLOW_HANDLER)
     programs.start("app.py", stop).wait(SOON_S)
     assert programs.notes == ["logged"]
+
+
+def test_a_test_island_flushes_the_failure_log_too(programs):
+    source = SLOW_HANDLER.replace('embed("shop", storage="state")', "testing.island()")
+    programs.write("app.py", "    import paxos_ray.testing" + source)
+    programs.start("app.py", "island.shutdown(); os._exit(0)").wait(SOON_S)
+    assert programs.notes == ["logged"], programs.output
 
 
 def test_embed_raises_the_open_file_limit(programs):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import sys
 from textwrap import dedent
@@ -30,7 +31,12 @@ APPLICATION = """
                 events.put(event)
 
     integrations = [LoggingIntegration(event_level=logging.ERROR)]
-    sentry_sdk.init("http://key@127.0.0.1:9/1", transport=Collector, integrations=integrations)
+    sentry_sdk.init(
+        "http://key@127.0.0.1:9/1",
+        transport=Collector,
+        integrations=integrations,
+        auto_enabling_integrations=False,  # they import every library that is installed
+    )
 
     def charge():
         raise ValueError("declined")
@@ -71,3 +77,32 @@ def test_a_failed_run_and_a_dead_message_become_events(tmp_path):
     assert "place" in [frame["function"] for frame in error["stacktrace"]["frames"]]
     assert run["extra"]["paxos_run"] == "first"
     assert message["exception"]["values"][-1]["value"] == "too late"
+
+
+KILLED = """
+    import signal, sys
+    import paxos_ray, shop
+    from paxos_ray.embedding import shutdown
+
+    shutdown.FLUSH_TIMEOUT_S = 1000
+
+    def flush(*_, **__):
+        while not shop.events.empty():
+            print(shop.events.get()["exception"]["values"][-1]["value"], flush=True)
+
+    shop.Collector.flush = flush
+    island = paxos_ray.embed("shop", storage="state", grace_s=int(sys.argv[1]))
+    try:
+        island.actors("orders", shop.Order, source=True)["ann"].place()
+    except ValueError:
+        signal.raise_signal(signal.SIGTERM)
+    island.serve_forever()
+"""
+
+
+@pytest.mark.parametrize("grace_s", ["0", "1000"])
+def test_queued_events_are_sent_before_a_signal_kills_the_program(tmp_path, grace_s):
+    (tmp_path / "shop.py").write_text(dedent(APPLICATION))
+    command = [sys.executable, "-c", dedent(KILLED), grace_s]
+    ended = subprocess.run(command, cwd=tmp_path, timeout=SOON_S, capture_output=True, check=False)
+    assert (ended.returncode, ended.stdout) == (-signal.SIGTERM, b"declined\n"), ended.stderr

@@ -73,6 +73,8 @@ class ActorCaller:
         """The methods that have `query(waits=False)`, once they are known."""
         self.workflows: frozenset[str] = frozenset()
         """The methods that are workflows, once they are known."""
+        self.run_keys: dict[Response[Any], str] = {}
+        """The actor key of each call that started a run and is waiting for its result."""
         self.parked = ParkedCalls()
         self.shares = Shares(client, name)
         self._source_fields: Mapping[str, Any] | None = None  # while `about` is unknown
@@ -272,6 +274,7 @@ class ActorCaller:
                 deliver(response, decode_reply(reply))
 
     async def _await_run(self, response: Response[Any], key: str, id: str) -> None:
+        self.run_keys[response] = key
         try:
             reply = reply_in(await self._ended_run(response, RunName(self._name, key, id)))
             if content_of(reply) is None:
@@ -280,6 +283,8 @@ class ActorCaller:
                 response.set_result(await in_thread(partial(self._read_large, response, reply)))
         except Exception as error:  # noqa: BLE001 - the caller gets it
             response.set_error(error)
+        finally:
+            self.run_keys.pop(response, None)
 
     async def _ended_run(self, response: Response[Any], name: RunName) -> RunRecord:
         """A step may have its failed child retried: rule "retried children"."""

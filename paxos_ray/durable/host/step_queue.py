@@ -77,6 +77,10 @@ class StepQueue:
         """Whether an embedded island is in its grace period, in which only awaited work starts."""
         self.defers_timeouts = False
         """Whether its program is stopping, which may be why steps and messages hang."""
+        self.awaited_by_program: set[Actor] = set()
+        """The actors that the stopping program waits for. Their steps still time out."""
+        self.restart_ms = 0.0
+        """While draining, the time by which the island is expected to be running again."""
         self.finished_in_drain: dict[Actor, int] = {}
         """Actors with results to commit before the stop, each with its batch number once known."""
         self.running: dict[Attempt, None] = {}
@@ -193,6 +197,10 @@ class StepQueue:
         if attempt.permit:
             self._permits.give_back(attempt)
 
+    def has_deadline(self, actor: Actor) -> bool:
+        """Whether the actor's run could time out if its steps waited for the next start."""
+        return actor.run is not None and 0 < actor.run.wake_ms <= self.restart_ms
+
     def pass_on_results(self) -> None:
         """Advance the actors that are `collecting`."""
         while self.collecting:
@@ -276,7 +284,9 @@ class StepQueue:
     def tick(self, now: float) -> None:
         """End the attempts whose time is up, and release those that need not wait any more."""
         self.now = now
-        for attempt in () if self.defers_timeouts else list(self._limited):
+        for attempt in list(self._limited):
+            if self.defers_timeouts and attempt.actor not in self.awaited_by_program:
+                continue
             if self.is_island_full:  # it may be silent because it waits for room
                 attempt.last_progress = now
             if attempt in self._limited and (limit := _exceeded_limit(attempt, now)):
@@ -354,7 +364,7 @@ class StepQueue:
         actor: Actor = attempt.actor
         if self.is_island_full or (actor.run is not None and actor.run.moves):
             return True
-        if self.is_draining and not actor.depth:
+        if self.is_draining and not (actor.depth or self.has_deadline(actor)):
             return True
         handover = self._handovers.get(actor.slot)
         if handover is None:

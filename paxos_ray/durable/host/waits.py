@@ -20,6 +20,7 @@ and meanwhile begins neither a turn nor an activation, and stays in memory.
 - `ActiveRun.is_blocked`: its run waits for `max_runs`. Ended by the store's message that resumes
   it, or by its cancellation.
 - `GrowingRuns.postponed`: its run waits for room on the island. Ended by `GrowingRuns.tick`.
+- `Runs.deferred`: its run's messages wait because the program is stopping. Ended by `StopGuard`.
 - `Actor.paused`: a message has failed. Later messages wait behind it, while calls go on. Ended by
   the timer `RESUME`, by `Turns.resume_messages` for a held failure, or when the message is dropped.
 - `Placeholders.waiting`: the calls that precede its next message have not arrived. Ended by their

@@ -28,7 +28,9 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
 from paxos_ray.durable.code.installed_code import recorded_code
 from paxos_ray.durable.data.deployment_fields import source_of
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.permits import START_S
+from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.loaded_run import check_guard
 from paxos_ray.durable.runtime.log_records import add_attributes
@@ -55,7 +57,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
 from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
-from paxos_ray.retry import spawn
+from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import PaxosError
 
 
@@ -226,7 +228,12 @@ class AttemptProcess:
         """Report a failure on an embedded island, but not while its program is stopping."""
         from paxos_ray.durable.runtime.stop_guard import describe
 
+        actor = ActorName(self._job.group, self._job.name.key)
+        brief_hold = Deadline(program_stop.BRIEF_HOLD_S)
+
         def must_hold() -> bool:
+            if brief_hold.expired and actor in stop.awaited_by_program():
+                return False
             return stop.holds_failures and not (self._attempt.is_over or self._client.closed)
 
         if entry.kind == ERROR and not must_hold():

@@ -17,6 +17,7 @@ from paxos_ray.machines.values.reprs import escaped_lines
 
 if TYPE_CHECKING:
     from paxos_ray.client.client import Client
+    from paxos_ray.durable.data.protocol import ActorName
     from paxos_ray.durable.runtime.failure_log import FailureLog
     from paxos_ray.machines.actors.schema.step_rows import AttemptName
 
@@ -26,6 +27,9 @@ log = logging.getLogger("paxos_ray")
 
 HOLD_S: Final = 60.0
 """A program that is still running this long after the last sign of a stop has survived it."""
+
+BRIEF_HOLD_S: Final = 2.0
+"""How long a failure is held if the program is probably not stopping, or if it blocks a caller."""
 
 NOTICE_DELAY_S: Final = 0.1
 """How long an error waits for a sign of a stop. A signal can kill a subprocess before
@@ -37,10 +41,18 @@ _MAX_TRACEBACKS: Final = 10  # per stop; further failures are logged with their 
 class ProgramStop(Generic[Guard]):
     """The shutdown state of one embedded island. Signal handlers set its flags, so it has no lock.
 
-    `is_own_caller` takes a group and a caller id, and says whether the caller is this program."""
+    `is_own_caller` takes a group and a caller id, and says whether the caller is this program.
+    `awaited_by_program` returns the actors that the program needs before it can exit."""
 
-    def __init__(self, is_own_caller: Callable[[str, str], bool]) -> None:
+    def __init__(
+        self,
+        is_own_caller: Callable[[str, str], bool],
+        awaited_by_program: Callable[[], set[ActorName]],
+    ) -> None:
         self.is_own_caller = is_own_caller
+        self.awaited_by_program = awaited_by_program
+        self.restart_ms = 0.0
+        """While draining, the time by which the island is expected to be running again."""
         self.holds_failures = False
         self.is_draining = False
         """Whether new steps and messages start only if running work waits for them."""
@@ -51,6 +63,11 @@ class ProgramStop(Generic[Guard]):
         self.failure_logs: WeakSet[FailureLog] = WeakSet()
         self.held_detached: set[AttemptName] = set()
         self._logged = 0
+
+    @property
+    def has_held_failures(self) -> bool:
+        """Whether any work has failed during this stop."""
+        return self._logged > 0
 
     def resume(self) -> None:
         """Let the hosts record the held failures and start new work again."""

@@ -130,7 +130,7 @@ class HostService:
         self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
         stop = stop_of(client)
-        self._guard = None if stop is None else StopGuard(stop, name, self.host, self._lock)
+        self._guard = stop and StopGuard(stop, name, self.host, self._lock, self.waits_for)
         self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
         self._activations.needs_import = self._earlier.needs_import
         turns = self.host.turns
@@ -324,7 +324,7 @@ class HostService:
     def _run_turn(self, turn: Turn) -> Outcome:
         guard = self._guard
         if guard is not None and turn in guard.released:
-            return guard.hold_turn(turn, guard.released.pop(turn))
+            return guard.released.pop(turn)
         turn.timed_from = time.monotonic()  # the other turns of its batch do not count
         turn_imports.failure = ""
         turn_imports.untimed = partial(untimed, turn)

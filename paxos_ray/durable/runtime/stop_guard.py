@@ -4,33 +4,36 @@
 pauses its actor's later messages, as any failed message does, while calls continue. A held call
 keeps its actor busy, because later calls must not overtake it.
 
-While the host drains, it keeps its slots and serves calls, signals and activations. It postpones
-only steps and messages. The hints of `host.awaited` exempt the ones that running work waits for.
+While the host drains, it keeps its slots and serves calls. It postpones steps and messages. It also
+leaves idle runs alone, because an activation could start a timeout that expires before the restart.
+The hints of `host.awaited` exempt the actors that running work or the program itself waits for. A
+run whose timeout is ticking already keeps starting steps: see `StepQueue.has_deadline`.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.data.protocol import ActorName, Awaited
 from paxos_ray.durable.host.host import Host
-from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turn_kinds import TurnKind
 from paxos_ray.durable.host.turn_results import Outcome
+from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.attempt_watch import name_of
 from paxos_ray.durable.runtime.process_waits import targets_of
 from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop
-from paxos_ray.durable.workflows.journal import ERROR, Entry
+from paxos_ray.durable.workflows.journal import CANCEL, ERROR, NEXT_ATTEMPT, TIMER, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.retry import Deadline
 
 CALL_HOLD_S: Final = 5.0
-"""How long a failed call is held while the program may still survive, since its client waits."""
+"""How long all failed calls of one actor are held in total, since their clients wait."""
 
 _BLOCKING_TURN_S: Final = 0.005
 """A method that fails faster did not wait for a subprocess or a server. It skips `NOTICE_DELAY_S`,
@@ -44,7 +47,14 @@ _MESSAGES: Final = TurnKind.MESSAGE, TurnKind.START_BY_MESSAGE
 class _HeldStep:
     entry: Entry
     notice_delay: Deadline
+    brief_hold: Deadline
     is_logged: bool = False
+
+
+@dataclass(slots=True)
+class _HeldMessage:
+    outcome: Outcome
+    brief_hold: Deadline
 
 
 def describe(group: str, work: Attempt | Turn) -> str:
@@ -56,7 +66,8 @@ def describe(group: str, work: Attempt | Turn) -> str:
 
 
 class StopGuard:
-    """Applies `stop` to a `host` of this `group`. Its methods take the host's `lock` themselves."""
+    """Applies `stop` to a `host` of this `group`. Its methods take the host's `lock` themselves.
+    `waits_for` takes an actor's key and returns what its method or run is waiting for."""
 
     def __init__(
         self,
@@ -64,6 +75,7 @@ class StopGuard:
         group: str,
         host: Host,
         lock: AbstractContextManager[Any],
+        waits_for: Callable[[str], Awaited],
     ) -> None:
         self.stop = stop
         self.released: dict[Turn, Outcome] = {}
@@ -71,11 +83,13 @@ class StopGuard:
         self._group = group
         self._host = host
         self._lock = lock
+        self._waits_for = waits_for
         self._turns = host.turns
         self._steps = host.turns.runs.steps
         self._held_steps: dict[Attempt, _HeldStep] = {}
-        self._held_messages: dict[Turn, Outcome] = {}
+        self._held_messages: dict[Turn, _HeldMessage] = {}
         self._held_calls: set[Turn] = set()
+        self._calls_held_since: dict[str, float] = {}  # by actor key
         self._turns_at_drain: set[Turn] = set()
         self._at_handover: list[Attempt | Turn] = []
 
@@ -92,7 +106,9 @@ class StopGuard:
             self.stop.log_held(describe(self._group, attempt), entry.error)
         with self._lock:
             self._steps.suspend(attempt)
-            self._held_steps[attempt] = _HeldStep(entry, Deadline(NOTICE_DELAY_S), is_stopping)
+            self._held_steps[attempt] = _HeldStep(
+                entry, Deadline(NOTICE_DELAY_S), Deadline(program_stop.BRIEF_HOLD_S), is_stopping
+            )
         return True
 
     def hold_turn(self, turn: Turn, outcome: Outcome) -> Outcome:
@@ -104,6 +120,8 @@ class StopGuard:
             time.sleep(NOTICE_DELAY_S)
         if not self.stop.holds_failures or turn.is_cancelled:
             return outcome
+        if not (is_message or self._must_hold_call(turn)):
+            return outcome
         if self in self.stop.guards:
             self.stop.log_held(describe(self._group, turn), outcome.error or "")
         if not is_message:
@@ -112,22 +130,32 @@ class StopGuard:
         if turn.blame.counted:  # without a recorded outcome, it would count as a crash
             return outcome._replace(retry=True)
         with self._lock:
-            self._held_messages[turn] = outcome._replace(cause=outcome.cause or turn.cause)
+            held = outcome._replace(cause=outcome.cause or turn.cause)
+            self._held_messages[turn] = _HeldMessage(held, Deadline(program_stop.BRIEF_HOLD_S))
         return outcome._replace(is_held=True)
 
     def _hold_call(self, turn: Turn) -> None:
         """Delay the error of another process's call. That client resends it to the next worker."""
-        stop = self.stop
-        patience = Deadline(CALL_HOLD_S)
         self._held_calls.add(turn)
-        while stop.holds_failures and self in stop.guards and not turn.is_cancelled:
-            with self._lock:
-                is_needed = turn.actor.depth or any(map(self._is_own_call, turn.actor.queue))
-            has_timed_out = patience.expired and not stop.is_draining
-            if (is_needed or has_timed_out) and not stop.is_certain:
-                break
+        while self._must_hold_call(turn):
             time.sleep(_POLL_INTERVAL_S)
         self._held_calls.discard(turn)
+
+    def _must_hold_call(self, turn: Turn) -> bool:
+        stop = self.stop
+        if turn.is_cancelled or not (stop.holds_failures and self in stop.guards):
+            return False
+        if stop.is_certain:
+            return True
+        actor = turn.actor
+        now = time.monotonic()
+        with self._lock:
+            held_s = now - self._calls_held_since.setdefault(actor.key, now)
+            if actor.depth or any(map(self._is_own_call, actor.queue)):
+                return False
+            if actor.calls:
+                return held_s < program_stop.BRIEF_HOLD_S
+            return held_s < CALL_HOLD_S or turn in self._turns_at_drain
 
     def _is_own_call(self, turn: Turn) -> bool:
         if turn.stream is None:
@@ -140,15 +168,19 @@ class StopGuard:
     def tick(self) -> None:
         """Bring the host in line with the shutdown state."""
         is_stopping = self.stop.holds_failures
+        awaited = self.stop.awaited_by_program() if is_stopping else ()
         with self._lock:
             self._steps.defers_timeouts = is_stopping
             if self.stop.is_draining != self._steps.is_draining:
                 self._set_draining(self.stop.is_draining)
-            if not (self._held_steps or self._held_messages):
-                return
-            self._release_steps(is_stopping)
+            self._steps.awaited_by_program = set(filter(None, map(self._actor, awaited)))
+            for actor in self._steps.awaited_by_program:
+                self._host.awaited.hurry(actor, 1)
+            self._release_steps(is_stopping)  # first, since they precede the deferred timers
+            self._release_messages(is_stopping)
+            self._release_runs(is_stopping)
             if not is_stopping:
-                self._release_messages()
+                self._calls_held_since.clear()
                 return
             unlogged = [item for item in self._held_steps.items() if not item[1].is_logged]
         for attempt, held in unlogged:
@@ -159,7 +191,7 @@ class StopGuard:
         """The number of steps and turns that the grace period waits for. Later calls do not count,
         or busy clients would prolong it."""
         with self._lock:
-            return len(self._working_steps()) + len(self._working_turns())
+            return self._steps.startable + len(self._working_steps()) + len(self._working_turns())
 
     def is_recording(self) -> bool:
         """Whether the result of a step that finished while draining is not committed yet."""
@@ -174,9 +206,16 @@ class StopGuard:
 
     def has_open_run(self, name: ActorName) -> bool:
         """Whether a run occupies that actor in this host."""
-        slot = self._host.slots.get(slot_of(name.key)) if name.group == self._group else None
-        actor = None if slot is None else slot.actors.get(name.key)
+        actor = self._actor(name)
         return actor is not None and actor.run is not None
+
+    def awaited_by(self, name: ActorName) -> list[ActorName]:
+        """The actors that the named actor waits for, if it is in this host."""
+        return list(self._waits_for(name.key).targets) if name.group == self._group else []
+
+    def _actor(self, name: ActorName) -> Actor | None:
+        slot = self._host.slots.get(slot_of(name.key)) if name.group == self._group else None
+        return None if slot is None else slot.actors.get(name.key)
 
     def is_committing(self) -> bool:
         """Whether the host awaits a commit, after which it may report a failure."""
@@ -214,6 +253,7 @@ class StopGuard:
 
     def _set_draining(self, is_draining: bool) -> None:
         self._steps.is_draining = is_draining
+        self._steps.restart_ms = self.stop.restart_ms if is_draining else 0
         self._turns_at_drain = set(self._turns.scheduler.running if is_draining else ())
         slots = self._host.slots.values() if is_draining else ()
         actors = (actor for slot in slots for actor in slot.actors.values() if actor.run)
@@ -221,25 +261,55 @@ class StopGuard:
 
     def _release_steps(self, is_stopping: bool) -> None:
         for attempt, held in list(self._held_steps.items()):
-            if attempt.is_over or (held.notice_delay.expired and not is_stopping):
+            is_needed = attempt.actor in self._steps.awaited_by_program and held.brief_hold.expired
+            if attempt.is_over or is_needed or (held.notice_delay.expired and not is_stopping):
                 del self._held_steps[attempt]
                 if not attempt.is_left:
                     self._steps.report(attempt, held.entry)
 
-    def _release_messages(self) -> None:
-        for turn in [turn for turn in self._held_messages if turn.actor.turn is not turn]:
-            outcome = self._held_messages.pop(turn)
+    def _release_runs(self, is_stopping: bool) -> None:
+        runs = self._turns.runs
+        runs.defers_mail = self._defers_mail if is_stopping else None
+        deferred, runs.deferred = runs.deferred, {}
+        for actor in deferred:
+            if not actor.slot.forgotten:
+                self._turns.advance(actor)
+
+    def _defers_mail(self, actor: Actor, run: ActiveRun) -> bool:
+        kinds = [turn.delivery.entry and turn.delivery.entry.kind for turn in run.mail]
+        if CANCEL in kinds:
+            return False
+        if not (run.attempts or run.events):
+            return self._steps.is_draining and not (actor.depth or NEXT_ATTEMPT in kinds)
+        # A timeout must not replace a held failure, including that of a child.
+        if kinds[0] != TIMER:
+            return False
+        if actor in self._steps.awaited_by_program:
+            return any(map(self._is_held, run.attempts))
+        return self.stop.has_held_failures
+
+    def _is_held(self, attempt: Attempt) -> bool:
+        if attempt in self._held_steps:
+            return True
+        return attempt.is_detached and name_of(attempt) in self.stop.held_detached
+
+    def _release_messages(self, is_stopping: bool) -> None:
+        for turn, held in list(self._held_messages.items()):
+            is_needed = turn.actor in self._steps.awaited_by_program and held.brief_hold.expired
+            if turn.actor.turn is turn or (is_stopping and not is_needed):
+                continue
+            del self._held_messages[turn]
             if not turn.actor.slot.forgotten and turn in (turn.actor.paused or ()):
-                self.released[turn] = outcome
+                self.released[turn] = held.outcome
                 self._turns.resume_messages(turn.actor)
 
     def _working_steps(self) -> list[Attempt]:
-        """A step that only waits for a call or a run loses nothing by a restart."""
+        """A step that only waits for a call or a run loses nothing but time by a restart."""
         return [
             attempt
             for attempt in (*self._steps.running, *self._steps.stopped.deadlines)
-            if not (attempt.step.target.is_repeatable or attempt in self._held_steps)
-            if not (attempt.is_detached and name_of(attempt) in self.stop.held_detached)
+            if not attempt.step.target.is_repeatable or self._steps.has_deadline(attempt.actor)
+            if not self._is_held(attempt)
         ]
 
     def _working_turns(self) -> list[Turn]:

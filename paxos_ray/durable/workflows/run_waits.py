@@ -12,11 +12,13 @@ awaited run go first, and can find runs that wait for each other.
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Coroutine
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Any, TypeVar
 
+from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
@@ -128,6 +130,8 @@ class EndWait:
             step._note_call(client.island, actor, as_call)
         is_for_step = self._owner is not None or is_in_step()
         reply = _submit(client, self._name, reply_of(client, self._name, is_for_step, step))
+        if program_waits.is_recording:
+            _note_program_wait(client, self._name, reply)
         as_call.when_done(reply.cancel)
         reply.add_done_callback(lambda _: as_call.set_result(None))
         return reply
@@ -169,7 +173,15 @@ def next_output(
     """Begin to wait for a run's output after this `offset`. The page has no rows if the run has
     ended without any. The future raises `TimedOut` after `limit_s` seconds."""
     refuse_nested_call(client.island)
-    return _submit(client, name, _next_page(client, name, handle, offset, limit_s))
+    page = _submit(client, name, _next_page(client, name, handle, offset, limit_s))
+    # A server's followers start a new wait for each page, even though it is about to drop them.
+    if program_waits.is_recording and not threading.main_thread().is_alive():
+        _note_program_wait(client, name, page)
+    return page
+
+
+def _note_program_wait(client: Client, name: RunName, future: Future[Any]) -> None:
+    program_waits.note_run(future, program_waits.RunWait(client.island, name.group, name.key))
 
 
 async def _next_page(

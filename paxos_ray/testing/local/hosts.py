@@ -37,6 +37,8 @@ SETTLE_TIMEOUT_S = 60.0
 """How long to wait for the actors to handle their messages."""
 
 _SETTLE_INTERVAL_S = 0.0005
+_FLUSH_TIMEOUT_S = 5.0
+_COMMIT_TIMEOUT_S = 0.2
 
 
 class WatchedHosts(LocalHosts):
@@ -62,6 +64,15 @@ class WatchedHosts(LocalHosts):
         self._wait(
             lambda: killed.isdisjoint(h[0] for g in self._groups().values() for h in g["hosts"])
         )
+
+    def flush_failure_logs(self) -> None:
+        """Wait until the recorded failures are logged, or until a timeout."""
+        commits, handlers = Deadline(_COMMIT_TIMEOUT_S), Deadline(_FLUSH_TIMEOUT_S)
+        for service in self._services.values():
+            # A caller can see a failure before its host does.
+            while service.is_committing() and not commits.expired:
+                time.sleep(_SETTLE_INTERVAL_S)
+            service.failure_log.flush(handlers)
 
     def settle(self, hanging: Container[str] = ()) -> int | None:
         """Wait until the actors have handled all messages that are due, and for all steps but

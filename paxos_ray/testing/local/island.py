@@ -181,6 +181,8 @@ class LocalIsland(IslandActors):
 
         The last test island undoes the package's changes of asyncio, logging and imports, as soon
         as none of its methods and steps is running."""
+        if self._server.running:
+            self._hosts.flush_failure_logs()
         self._server.running = False
         for client in self._server.clients:
             client.close(shut_down_error(self.name))

@@ -67,6 +67,11 @@ class LocalService(HostService):
         full = {**self.host.full, OVER_QUOTA: int(self._is_full())}
         return {name: fullness for name, fullness in full.items() if fullness}
 
+    def is_committing(self) -> bool:
+        """Whether the host awaits a commit, after which it may report a failure."""
+        with self._lock:
+            return self.host.store.is_writing
+
     def kill(self) -> None:
         """End the host as if its process had died. Call it in the event loop."""
         assert self._task is not None
