@@ -47,21 +47,22 @@ class FileChecker:
 
     def check_state(self, url: str) -> BackupFile | None:
         """Check a backup or an archived state. Returns the closed file if it is intact."""
+        intact_file = None
         with reading(url) as path:
             _require_readable(path, url)
             with self._checking(), BackupFile(path, url) as file:
                 self._check_signed_file(file, url, KIND.name)
-                return file
-        return None
+                intact_file = file
+        return intact_file
 
     def check_log(self, log: Container | StorageError, url: str, purpose: str) -> bool:
         """Check a result of `read_logs`. Returns whether it is intact."""
+        problems_before = len(self.problems)
         with self._checking():
             if isinstance(log, StorageError):
                 raise log
             self._check_signed_file(log, url, purpose)
-            return True
-        return False
+        return len(self.problems) == problems_before
 
     def check_values(self, folder: str) -> None:
         """Check the large values in this folder. Call it after the files that refer to them."""
