@@ -33,7 +33,8 @@ _USER, _PASSWORD = "nobody", "open-sesame"
 
 class Store:
     """A running server. `url` is an existing bucket or directory, whose files are stored in `root`.
-    Clients need the variables in `environment`."""
+    The server caches listings, so add files there only before the first request. Clients need the
+    variables in `environment`."""
 
     def __init__(self, protocol: str, folder: Path, server_port: int) -> None:
         self.protocol, self.root = protocol, folder / "data" / "bucket"
@@ -151,8 +152,8 @@ def running_store(protocol: str, folder: Path) -> Iterator[Store]:
     import fsspec.config
 
     (folder / "data" / "bucket").mkdir(parents=True)
-    # Without the directory cache, the server sees the changes that a test makes in `root`.
-    command = [rclone, "serve", protocol, "data", f"--addr={_HOST}:0", "--dir-cache-time=0"]
+    # Do not disable the directory cache: rclone then uses far more CPU.
+    command = [rclone, "serve", protocol, "data", f"--addr={_HOST}:0"]
     if protocol == "s3":
         command += [f"--auth-key={_USER},{_PASSWORD}", "--no-cleanup", "--etag-hash="]
     else:
