@@ -127,6 +127,7 @@ class Archiver:
         self._write_after = 0.0
         self._span = ""
         self._has_state = False  # whether the span has a state
+        self._has_values = False  # whether the large values from before `_top` are archived
         self._state_write: _StateWrite | None = None
         self._write_state_after = 0.0
         self._state_written_at = datetime.now(UTC)
@@ -154,7 +155,7 @@ class Archiver:
         if top is not None and top < applied and self._values.busy_s > MAX_VALUE_DELAY_S:
             problems.append("the log is waiting for a slow upload of large values")
         return {
-            "archived": top if self._has_state else None,
+            "archived": top if self._has_state and self._has_values else None,
             "archive_lag_s": 0.0 if up_to_date else time.monotonic() - self._up_to_date_at,
             "archive_problem": "; ".join(dict.fromkeys(problems)) or None,
         }
@@ -180,6 +181,7 @@ class Archiver:
                 if self._has_state and self._top is not None:
                     self._values.open()
                     self._values.catch_up(math.inf)
+                    self._has_values = True
                     return self._top
             raise StorageError("the archive", self._problems.get("state", "it has no state"))
 
@@ -297,6 +299,7 @@ class Archiver:
                 self._begin_span(now)
             return
         self._values.catch_up(_VALUES_PER_STEP_S)
+        self._has_values = self._has_values or not self._values.behind
         if self._has_state and not self._values.behind and (self._idle or not self._pending):
             self._up_to_date_at = now
         if self._has_state and self._state_write is None and not self._pending:
@@ -310,6 +313,7 @@ class Archiver:
         self._clear_pending()
         end = self._writer.open()
         self._values.open()
+        self._has_values = not self._values.behind
         self._has_state = end is not None
         if end is not None:
             self._top, self._span, self._state_written_at, self._log_bytes = end
@@ -418,6 +422,7 @@ class Archiver:
             while key_id_of(self._span) is not None and self._values.behind:
                 self._check_not_stopped()
                 self._values.catch_up(_VALUES_PER_STEP_S)
+            self._has_values = not self._values.behind
         span = self._span
         until: Position | None = None
 

@@ -181,3 +181,20 @@ def test_a_running_island_replaces_a_truncated_state(embed, archive):
     truncate(*archive.glob("*/*.begin"))
     island.shutdown()
     assert embed("copy", from_backup=archive).counter("sold").value() == 1
+
+
+def test_no_position_is_reported_before_its_large_values_are_archived(embed, archive, monkeypatch):
+    island = embed()
+    for name in ("film", "song"):
+        island.large_map("files").put(name, name.encode())
+    island.shutdown()
+    with monkeypatch.context() as patch:
+        patch.setattr(archiver, "_VALUES_PER_STEP_S", 0.0)
+        island = embed(archive=archive)
+        until(lambda: list(archive.glob("*/*.begin")))
+        for _ in range(2):  # by the second write, the archiver has seen that the state is complete
+            island.counter("sold").increment()
+            until(lambda: paxos_ray.archived(archive)[-1].last >= island._client.seen)
+        assert island.status().archive.position is None
+    sell(island)
+    assert len(list(archive.glob("values/*"))) == 2
