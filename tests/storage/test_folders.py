@@ -201,7 +201,7 @@ def test_only_citizens_of_one_island_share_its_folder(tmp_path, monkeypatch):
 
 
 def test_many_files_at_a_server_are_deleted_with_two_requests(monkeypatch):
-    server = mock.Mock()
+    server = mock.Mock(protocol="memory")
     monkeypatch.setattr(requests, "resolve", lambda url: (server, url[-1]))
     locations.delete([f"memory://{name}" for name in "abc"])
     assert server.mock_calls == [mock.call.rm(["b", "c"]), mock.call.rm_file("a")]

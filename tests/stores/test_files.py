@@ -1,6 +1,7 @@
 """Reading and writing files on real servers."""
 
 import errno
+import json
 import os
 import time
 
@@ -132,3 +133,25 @@ def test_a_server_that_cannot_rename_still_gets_the_file(store, monkeypatch):
     monkeypatch.setattr("paramiko.SFTPClient.posix_rename", reject)
     upload(f"{store.url}/file")
     assert [path.read_bytes() for path in store.root.iterdir()] == [b"content"]
+
+
+@pytest.mark.parametrize("store", ["sftp"], indirect=True)
+def test_a_server_that_rejects_drafts_still_gets_the_file(store, monkeypatch):
+    from paramiko import SFTPClient
+
+    def put_unless_hidden(client, file, path, *args, put=SFTPClient.putfo):
+        if "/." in path:
+            raise PermissionError(path)
+        put(client, file, path, *args)
+
+    monkeypatch.setattr(SFTPClient, "putfo", put_unless_hidden)
+    upload(f"{store.url}/file")
+    assert [path.read_bytes() for path in store.root.iterdir()] == [b"content"]
+
+
+@pytest.mark.parametrize("store", ["webdav"], indirect=True)
+def test_a_folder_is_read_over_plain_http(store):
+    upload(f"{store.url}/folder/file")
+    folder = json.loads(store.environment["FSSPEC_WEBDAV"])["base_url"] + "/bucket/folder/"
+    assert "file" in names_in(folder)
+    assert download(folder + "file") == next(read_bytes([folder + "file"])) == b"content"

@@ -47,8 +47,10 @@ def list_names(request: Request) -> list[str]:
     """List a folder. The result is empty if the path is missing or is a file."""
     request.filesystem.invalidate_cache()  # others write there, too
     try:
-        if not is_object_store(request) and request.call("info", request.path)["type"] == "file":
-            return []
+        # Only these fail to list a file. Over HTTP, even a folder's index has the type "file".
+        if request.protocols & _RENAMING_SERVERS:
+            if request.call("info", request.path)["type"] == "file":
+                return []
         paths = [str(path).strip("/") for path in request.call("ls", request.path, detail=False)]
     except FileNotFoundError:
         return []
@@ -86,7 +88,7 @@ def read(request: Request, urls: Sequence[str]) -> list[bytes]:
     options = _memory_limits(request, "cat_file")
 
     async def read_all() -> list[bytes]:
-        return await asyncio.gather(*(cat_file(path, **options) for path in paths))
+        return list(await asyncio.gather(*(cat_file(path, **options) for path in paths)))
 
     return request.run(read_all())
 
@@ -150,10 +152,13 @@ def upload(request: Request, source: Path | bytes) -> None:
     try:
         _send(request, source, draft)
         request.report_progress()
-    except BaseException:
+    except BaseException as error:
         with suppress(Exception):
             request.filesystem.rm_file(draft)
-        raise
+        if not isinstance(error, PermissionError):
+            raise
+        _send(request, source, request.path)  # the account may be limited to certain names
+        return
     try:
         _rename(request, draft)
     except Exception:  # noqa: BLE001 - each filesystem has its own errors
@@ -218,7 +223,7 @@ def delete(request: Request, urls: Sequence[str]) -> None:
     """Delete these files with few requests, ignoring missing ones. S3 reports success for a bulk
     delete even if it is forbidden, so one file is always deleted separately."""
     paths = [requests.resolve(url)[1] for url in urls]
-    if len(paths) > 2 and not any(map(glob.has_magic, paths)):
+    if len(paths) > 2 and is_object_store(request) and not any(map(glob.has_magic, paths)):
         with suppress(Exception):  # not every server can, or a file is already gone
             request.call("rm", paths[1:])
             del paths[1:]
