@@ -130,7 +130,9 @@ class HostService:
         self.failure_log = FailureLog(name)
         self.host = Host(name, id, port, settings, self._hosted_code())
         stop = stop_of(client)
-        self._guard = stop and StopGuard(stop, name, self.host, self._lock, self.waits_for)
+        self._guard: StopGuard | None = None
+        if stop is not None:
+            self._guard = StopGuard(stop, name, self.host, self._lock, self.waits_for)
         self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
         self._activations.needs_import = self._earlier.needs_import
         turns = self.host.turns
