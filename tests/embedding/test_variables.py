@@ -104,7 +104,7 @@ def test_the_class_needs_its_variables_until_they_are_dropped(island, embed):
 
 
 def test_a_line_can_be_removed_from_the_file(island, tmp_path, caplog):
-    (tmp_path / "short.env").write_text("TILL_KEY=live")
+    (tmp_path / "short.env").write_text(f"TILL_KEY={LIVE}")
     assert island.actors("tills", Till, env_file=tmp_path / "short.env")["b"].key() == "live"
     assert "now run without TILL_REGION" in caplog.text
 

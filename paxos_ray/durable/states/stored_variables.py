@@ -60,7 +60,9 @@ def _differing_variables(survey: Survey) -> Iterator[str]:
     for name, variables in by_module.items():
         yield from _differences(name, variables, sys.modules.get(name))
     for cls in survey.classes:
-        public = {name: value for name, value in vars(cls).items() if not name.startswith("_")}
+        public = {
+            name: value for name, value in vars(cls).copy().items() if not name.startswith("_")
+        }
         live = member_of(sys.modules.get(cls.__module__), cls.__qualname__)
         yield from _differences(f"{cls.__module__}.{cls.__qualname__}", public, live)
 
