@@ -312,6 +312,8 @@ class Archiver:
         """Find out where the archive ends."""
         self._clear_pending()
         end = self._writer.open()
+        if self.on_takeover is not None:
+            self._writer.check_not_cloned()
         self._values.open()
         self._has_values = not self._values.behind
         self._has_state = end is not None
@@ -348,6 +350,8 @@ class Archiver:
     def _check_not_superseded(self, now: float) -> None:
         if now - self._checked_at > _SUPERSEDED_CHECK_INTERVAL_S:
             self._writer.check_not_superseded()
+            if self.on_takeover is not None:
+                self._writer.check_not_cloned()
             self._checked_at = now
 
     def _write_pending(self, now: float, close: bool) -> None:

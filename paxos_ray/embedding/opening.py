@@ -12,7 +12,7 @@ from pathlib import Path
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.embedding import folder
-from paxos_ray.island.archives.access import check_archive, check_not_behind
+from paxos_ray.island.archives.access import check_archive, check_may_take_over, check_not_behind
 from paxos_ray.island.stored_launch import (
     EMBEDDED_NODE,
     check_secret,
@@ -115,6 +115,8 @@ def resume(
     check_archive(settings, plan.republic, source, on_nodes=False)
     if settings.archive is not None:
         check_not_behind(settings.archive, plan)
+        if source is not None:
+            check_may_take_over(settings.archive, plan)
     warn_of_dropped_archive(settings, plan)
     settings = for_next_launch(settings, plan)
     return stored(new_citizen(_returning(plan), settings, credentials, end))

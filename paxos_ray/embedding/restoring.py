@@ -29,7 +29,7 @@ from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.directory import RESTORED, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import StoredCitizen, citizen_paths, is_unfinished
 from paxos_ray.storage.locations import write_bytes
-from paxos_ray.storage.paths import is_url
+from paxos_ray.storage.paths import is_same, is_url
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.events import START, to_rows
 from paxos_ray.wire.reports import Identity
@@ -83,7 +83,20 @@ class Restore:
                 warn_of_held_takeover(settings)
             with _marked_unfinished(directory, files):
                 citizen = self._restore(report, for_next_launch(settings, None), credentials, end)
-            return stored(citizen)
+            stored(citizen)
+        if settings.archive is not None and not self._continues_archive(settings):
+            # A repeated restore would reject a new archive as another island's, so this comes
+            # last. If it is interrupted, the next start continues from the files.
+            try:
+                report("archiving the state")
+                citizen.complete_archive()
+            except BaseException:
+                citizen.close()
+                raise
+        return citizen
+
+    def _continues_archive(self, settings: Settings) -> bool:
+        return settings.archive is not None and is_same(self.source, settings.archive)
 
     def check_origin(self, directory: Path, republic: str) -> Origin:
         """The origin of the island in this directory. Raises `StorageError` unless it was restored
@@ -134,7 +147,7 @@ class Restore:
                 report(f"large value of {value.content.size / 1e6:,.0f} MB")
                 for number, piece in enumerate(value.pieces()):
                     values.store.hold(value.content, number, piece)
-            if citizen.archiver is not None:
+            if self._continues_archive(settings):
                 # No write could be restored until this is done. If it is interrupted, so is the
                 # restore, and the next start repeats both.
                 report("archiving the state")

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import time
+from datetime import timedelta
 
 import pytest
 
@@ -13,6 +14,7 @@ import paxos_ray
 from paxos_ray import InvalidArgument, MissingFiles, NameTaken, NotStored, StorageError
 from paxos_ray.citizen import archiver
 from paxos_ray.cli import main
+from paxos_ray.storage.archives.values import ArchivedValues
 from paxos_ray.storage.archives.writer import ArchiveWriter
 from tests.island.ledgers import TINY, Ledgers, await_state_files
 from tests.support.extras import require
@@ -201,3 +203,115 @@ def test_auto_restore_keeps_the_rows_of_a_state_file(embed, server, tmp_path):
         ledgers.check(island)
         island.shutdown()
         shutil.rmtree(tmp_path / "state")
+
+
+CLONE = """
+import paxos_ray
+
+island = paxos_ray.embed("shop", storage="clone", archive="archive", auto_restore=True)
+island.counter("sold").increment(99)
+island.shutdown()
+"""
+
+
+def sell(island, count=1):
+    """Increment the counter, and wait until that is archived."""
+    island.counter("sold").increment(count)
+    applied = island.status().citizens[0].applied
+    until(lambda: (island.status().archive.position or (0, 0)) >= applied)
+
+
+def kill_during_upload(directory):
+    command = [sys.executable, "-c", KILLED_DURING_UPLOAD, "during"]
+    assert subprocess.run(command, cwd=directory, timeout=SOON_S).returncode == 9
+
+
+def run_clone(island, directory):
+    """Run a second server from a snapshot of this island's disk, while the island is paused."""
+    sell(island, 0)
+    sell(island)  # follows the first state, so a log file is open
+    citizen = island._running.server.citizen
+    with citizen.archiver._write_lock:
+        with citizen.state.lock:
+            subprocess.run(["cp", "-a", "state", "clone"], cwd=directory, check=True)
+        subprocess.run([sys.executable, "-c", CLONE], cwd=directory, timeout=SOON_S, check=True)
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
+def test_a_killed_upload_does_not_admit_an_outdated_folder(embed, archive, tmp_path):
+    sell_and_stop(embed(archive=archive))
+    shutil.copytree(tmp_path / "state", tmp_path / "old")
+    sell_and_stop(embed(archive=archive), 99)
+    embed().shutdown()  # the next start needs a new folder in the archive
+    kill_during_upload(tmp_path)
+    with pytest.raises(StorageError, match="the folder is an old copy"):
+        embed(storage=tmp_path / "old", archive=archive)
+    assert sell_and_stop(embed(archive=archive)) == 101
+
+
+def test_a_killed_upload_does_not_keep_earlier_files_forever(embed, archive, tmp_path):
+    sell_and_stop(embed(archive=archive))
+    shutil.rmtree(tmp_path / "state")
+    kill_during_upload(tmp_path)
+    island = embed(archive=archive, auto_restore=True)
+    island._running.server.citizen.archiver._writer.prune(keep=timedelta())
+    assert not list(archive.glob("000001_*/*"))
+    assert embed("copy", from_backup=archive).counter("sold").value() == 1
+
+
+def test_an_interrupted_restore_to_a_new_archive_can_be_repeated(embed, archive, tmp_path):
+    def fail(*_):
+        raise StorageError(archive, "the store is down")
+
+    island = embed()
+    island.large_map("files").put("logo", b"pixels")
+    options = {"from_backup": island.backup(tmp_path / "shop.backup").url, "archive": archive}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ArchivedValues, "write", fail)
+        with pytest.raises(StorageError, match="the store is down"):
+            embed("second", **options)
+    embed("second", **options).shutdown()
+    assert embed("third", from_backup=archive).large_map("files").get("logo") == b"pixels"
+
+
+def test_late_entries_of_a_cloned_server_do_not_hide_the_clone(embed, archive, tmp_path):
+    island = embed(archive=archive)
+    run_clone(island, tmp_path)
+    for _ in range(20):
+        island.counter("sold").increment()
+    position = island.status().citizens[0].applied
+    island.shutdown()
+    assert embed("old", from_backup=archive, at=position).counter("sold").value() == 21
+    assert embed("copy", from_backup=archive).counter("sold").value() == 100
+
+
+def test_a_late_state_of_a_cloned_server_is_reported(embed, archive, tmp_path, monkeypatch):
+    island = embed(archive=archive)
+    run_clone(island, tmp_path)
+    sell(island)
+    monkeypatch.setattr(archiver, "STATES_PER_PERIOD", 10**9)
+    until(lambda: list(archive.glob("*/*.state")))
+    island.shutdown()
+    with pytest.raises(StorageError, match="another history"):
+        embed("copy", from_backup=archive)
+
+
+@pytest.mark.may_log("took over its archive")
+def test_a_server_stops_when_its_clone_takes_the_archive(embed, archive, tmp_path, monkeypatch):
+    monkeypatch.setattr(archiver, "_SUPERSEDED_CHECK_INTERVAL_S", 0.1)
+    island = embed(archive=archive, auto_restore=True)
+    run_clone(island, tmp_path)
+    until(lambda: island._running.error)
+    with pytest.raises(StorageError, match="took over its archive"):
+        island.serve_forever()
+
+
+def test_a_restored_folder_stays_outdated_after_its_files_expire(embed, archive, tmp_path):
+    sell_and_stop(embed(archive=archive))
+    options = {"from_backup": archive, "archive": archive, "hold": False}
+    sell_and_stop(embed(storage=tmp_path / "second", **options))
+    island = embed(storage=tmp_path / "third", **options)
+    island._running.server.citizen.archiver._writer.prune(keep=timedelta())
+    sell_and_stop(island, 98)
+    with pytest.raises(StorageError, match="another island"):
+        embed(storage=tmp_path / "second", **options)

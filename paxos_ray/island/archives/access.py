@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 
 from paxos_ray.client.times import read_time
 from paxos_ray.core.position import Position
-from paxos_ray.island.archives.history import is_outdated
+from paxos_ray.island.archives.history import has_later_restore, is_outdated
 from paxos_ray.island.stored_launch import history_of
 from paxos_ray.machines.values.checks import flag, native, seconds
 from paxos_ray.released_names import keep_names
@@ -182,6 +182,26 @@ def check_not_behind(url: str, plan: RestartPlan) -> None:
         )
 
 
+def check_may_take_over(url: str, plan: RestartPlan) -> None:
+    """Raise `StorageError` if these restored files would take the archive from a later restore,
+    even after their own part of it has expired."""
+    with reaching_store(has_files=True):
+        last = archive.folders(url)[-1:]
+        is_foreign = any(root_of(folder.republic) != root_of(plan.republic) for folder in last)
+        is_taken = is_foreign and has_later_restore(url, plan)
+    if is_taken:
+        raise _taken_over(url, last[0].island)
+
+
+def _taken_over(url: str, island: str) -> StorageError:
+    return StorageError(
+        url,
+        f"it is now the archive of another island, {island!r}, which took it over. These files may "
+        "have writes that it is missing. To keep them, start with a new archive. If the other "
+        "island is the right one, restore into an empty folder",
+    )
+
+
 def warn_if_behind(settings: Settings, plan: RestartPlan) -> None:
     """Log that `launch` returns to an earlier copy of the files, which it allows."""
     if settings.archive is not None and plan.enough and _is_behind(settings.archive, plan):
@@ -224,12 +244,7 @@ def check_archive(
         folders = archive.written_folders(url)
     if folders and root_of(folders[-1].republic) != root_of(republic):
         if any(root_of(folder.republic) == root_of(republic) for folder in folders):
-            raise StorageError(
-                url,
-                f"it is now the archive of another island, {folders[-1].island!r}, which took it "
-                "over. These files may have writes that it is missing. To keep them, start with a "
-                "new archive. If the other island is the right one, restore into an empty folder",
-            )
+            raise _taken_over(url, folders[-1].island)
         if source is None or not is_same(url_of(source), url):
             shown = redact_url(url)
             call = "restore(…, " if on_nodes else "embed(…, from_backup="

@@ -8,7 +8,8 @@ current if they went through the archive's last launch at least as far as the ar
 from __future__ import annotations
 
 from paxos_ray.core.position import Position
-from paxos_ray.storage.archives.layout import folders, spans_in
+from paxos_ray.core.retirement import next_epoch
+from paxos_ray.storage.archives.layout import files, folders, spans_in
 from paxos_ray.storage.archives.writer import last_launch_in
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.wire.settings import LaunchHistory, Settings
@@ -41,16 +42,25 @@ def end_of(launch: str, history: LaunchHistory, plan: RestartPlan) -> Position:
     return next(later_ends, max(file.reach for file in plan.returning))
 
 
+def has_later_restore(url: str, plan: RestartPlan) -> bool:
+    """Whether the archive has an island that was restored after the one in these files. Each
+    restore starts an epoch above all those in the archive. Raises `StorageError`."""
+    later_epoch = next_epoch(file.reach.government for file in plan.returning)
+    return any(
+        file.position.government >= later_epoch for folder in folders(url) for file in files(folder)
+    )
+
+
 def is_outdated(url: str, history: LaunchHistory, plan: RestartPlan) -> bool:
     """Whether the archive has entries that these files are missing. Raises `StorageError`."""
     own = [folder for folder in folders(url) if root_of(folder.republic) == root_of(plan.republic)]
-    if not own:
-        return False
-    folder = own[-1]
-    if folder.republic != plan.republic:
-        return recovery_count(folder.republic) >= recovery_count(plan.republic)
-    launch = last_launch_in(folder)
-    if launch is None:
+    for folder in reversed(own):
+        if folder.republic != plan.republic:
+            return recovery_count(folder.republic) >= recovery_count(plan.republic)
+        launch = last_launch_in(folder)
+        if launch is not None:  # an interrupted upload can leave a folder without files
+            break
+    else:
         return False
     ends = dict(history)
     should_be_recorded = any(launch_number(id) <= launch_number(launch) for id in ends)

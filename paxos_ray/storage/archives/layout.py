@@ -69,6 +69,9 @@ MAX_LOG_AGE = timedelta(minutes=10)
 
 MARK, PART = "mark", "part"
 
+WRITER_ID_LENGTH = 8
+"""The length of a writer's random id, which follows the launch id in a file's name."""
+
 _TIME_FORMAT = "%Y%m%dT%H%M%S%f"
 _FOLDER_NAME = re.compile(r"(\d+)_([0-9a-z~-]+)_(.+)")
 _FILE_NAME = re.compile(
@@ -116,6 +119,11 @@ class ArchiveFile(NamedTuple):
     marked: bool = False
     exists: bool = True
     parts: tuple[int, ...] = ()
+
+    @property
+    def launch(self) -> str:
+        """The id of the launch that wrote the file. Later launches have greater ids."""
+        return self.writer[:-WRITER_ID_LENGTH]
 
     @property
     def missing(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import NamedTuple
@@ -178,6 +179,7 @@ def entries_after(
     dated_until = point.state.at
     top = reach = point.state.position  # `reach`: as far as the files lead, whatever the moment
     lost: list[tuple[ArchiveFile, str]] = []
+    forks = _Forks(point, check)
     for file, log in read_logs(point.logs):
         if isinstance(log, StorageError):
             lost.append((file, str(log)))
@@ -191,7 +193,10 @@ def entries_after(
         ]  # others were replaced
         reach, limit = max(reach, log.last), max(least, _last_position_at(log, at))
         dated_until = max(dated_until, log.times[-1][1])
+        limit = min(limit, forks.last_shared(file, log))
         for entry, failed in log.entries():
+            if entry.previous < top < entry.position <= limit:
+                _check_reached(point, top, [f"{file.url} continues with another history"])
             if entry.previous == top:
                 if entry.position > limit:
                     break  # another citizen may have written it earlier
@@ -205,6 +210,36 @@ def entries_after(
         _check_dated(point, top, dated_until)
     if not isinstance(at, Position) or top < at:
         _check_reached(point, top, [reason for _, reason in lost])
+
+
+class _Forks:
+    """Finds entries that a later launch does not have. A server writes those if it is still running
+    when a copy of its files is started. The later launch owns the archive."""
+
+    def __init__(self, point: RestorePoint, check: SignatureCheck) -> None:
+        self._point = point
+        self._check = check
+        self._unread = deque(point.logs)
+        # For each new government, the position before it and its own.
+        self._jumps: set[tuple[Position, Position]] = set()
+
+    def last_shared(self, file: ArchiveFile, log: LogFile) -> Position:
+        """The position up to which this log is in the history of later launches. Call it for the
+        files in order. It only reads files of later launches that overlap this one."""
+        overlapping = []
+        while self._unread and self._unread[0].position < log.last:
+            overlapping.append(self._unread.popleft())
+        for _, later in read_logs([other for other in overlapping if other.launch > file.launch]):
+            if isinstance(later, LogFile):
+                self._check(later)
+                limit = _last_position_at(later, self._point.at)
+                self._jumps.update(
+                    (entry.previous, entry.position)
+                    for entry, _ in later.entries()
+                    if entry.position.entry == 0 and entry.position <= limit
+                )
+        shared = (before for before, after in self._jumps if before < log.last < after)
+        return min(shared, default=log.last)
 
 
 def _check_dated(point: RestorePoint, top: Position, dated_until: datetime) -> None:

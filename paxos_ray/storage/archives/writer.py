@@ -30,6 +30,7 @@ from paxos_ray.storage.archives.layout import (
     PART_KIND,
     STATE,
     TIME_PRECISION,
+    WRITER_ID_LENGTH,
     ArchiveFile,
     ArchiveFolder,
     LogFile,
@@ -79,7 +80,6 @@ TAKEOVER_ADVICE = (
     "that backup with a new archive"
 )
 
-_WRITER_ID_LENGTH = 8  # a writer's random id follows the id of the launch
 _ZIP_END_SIGNATURE, _ZIP_END_BYTES = b"PK\x05\x06", 22  # the last record of a ZIP file
 _ROW_BYTES = 64  # the approximate size of a row without its body
 _MAX_DRAFT_AGE = timedelta(days=1)  # the drafts of killed processes are deleted after this time
@@ -117,7 +117,7 @@ def is_takeover(error: BaseException) -> bool:
 
 def last_launch_in(folder: ArchiveFolder) -> str | None:
     """The id of the last launch that wrote to this folder, if any did. Raises `StorageError`."""
-    return max((file.writer[:-_WRITER_ID_LENGTH] for file in files(folder)), default=None)
+    return max((file.launch for file in files(folder)), default=None)
 
 
 def folder_to_continue(url: str, republic: str, launch: str, reach: Position) -> int:
@@ -171,7 +171,8 @@ class ArchiveWriter:
         """Whether each write is a request to a server."""
         self._island, self._republic = island, republic
         self._sign, self._check = sign, check
-        self._writer = launch + uuid.uuid4().hex[:_WRITER_ID_LENGTH]
+        self._launch = launch
+        self._writer = launch + uuid.uuid4().hex[:WRITER_ID_LENGTH]
         self._number = folder[0] if folder is not None and folder[1] == republic else None
         self._folder: ArchiveFolder
         self._file: ArchiveFile | None = None  # the log file that is being filled
@@ -232,19 +233,27 @@ class ArchiveWriter:
         number = self._number or first or next_number(all_folders)
         own = folder_at(self.url, number, self._republic, self._island)
         if all_folders and all_folders[-1].number >= number and all_folders[-1][:2] != own[:2]:
-            other = all_folders[-1]
-            error = StorageError(
-                self.url,
-                f"a later island writes there: {other.island!r}, with cluster id {other.republic}",
-            )
-            # Clients of earlier releases could not unpickle a subclass.
-            vars(error)["taken_by"] = other.republic
-            raise error
+            raise self._taken_by(all_folders[-1])
         return all_folders[-1] if all_folders and all_folders[-1][:2] == own[:2] else own
 
     def check_not_superseded(self) -> None:
         """Raise `StorageError` if a later island writes there."""
         self._own_folder()
+
+    def check_not_cloned(self) -> None:
+        """Raise `StorageError` if a copy of this island's files was started and continues the same
+        folder. This lists the whole folder."""
+        if (last_launch_in(self._folder) or "") > self._launch:
+            raise self._taken_by(self._folder)
+
+    def _taken_by(self, other: ArchiveFolder) -> StorageError:
+        error = StorageError(
+            self.url,
+            f"a later island writes there: {other.island!r}, with cluster id {other.republic}",
+        )
+        # Clients of earlier releases could not unpickle a subclass.
+        vars(error)["taken_by"] = other.republic
+        return error
 
     # -- writing -----------------------------------------------------------------------------
 
@@ -388,7 +397,10 @@ class ArchiveWriter:
             min((file.at for file in states(listed)), default=None) for _, listed in all_folders
         ]
         remaining = [limit]
-        for (folder, listed), ended in zip_longest(all_folders, begun[1:]):
+        for index, (folder, listed) in enumerate(all_folders):
+            # An interrupted upload can leave a folder without a state.
+            ended = next(filter(None, begun[index + 1 :]), None)
+            delete_drafts(folder.url, datetime.now(UTC) - _MAX_DRAFT_AGE)
             if ended is not None and ended <= limit:
                 _delete(listed)  # a later island had taken over by then
                 continue
@@ -396,7 +408,6 @@ class ArchiveWriter:
             _delete(sorted(outdated))
             delete([url for file in listed if file.exists for url in map(file.part, file.parts)])
             remaining += [file.at for file in states(listed) if file not in outdated]
-            delete_drafts(folder.url, datetime.now(UTC) - _MAX_DRAFT_AGE)
         return min(remaining) - 2 * MAX_LOG_AGE
 
     def _check_deletes(self) -> None:
