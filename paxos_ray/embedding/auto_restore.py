@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
@@ -12,10 +14,11 @@ from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.embedding import folder, opening
 from paxos_ray.embedding.restoring import Restore
 from paxos_ray.island.archives.access import reaching_store
-from paxos_ray.storage.archives.layout import written_folders
+from paxos_ray.storage.archives.layout import spans_in, written_folders
+from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.inventory import is_unfinished
 from paxos_ray.storage.locations import check_parent
-from paxos_ray.wire.errors import MissingFiles, StorageError
+from paxos_ray.wire.errors import InvalidArgument, MissingFiles, StorageError
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials
 from paxos_ray.wire.urls import redact_url
@@ -42,12 +45,14 @@ class AutoRestore:
         Raises `StorageError`, `MissingFiles`, `NotAdmitted`."""
         if self._needs_restore(settings):
             log.warning(
-                "island %r has no files in %s, so it is being restored from %s",
+                "island %r has no files in %s, so it is being restored from %s%s",
                 settings.island,
                 settings.storage,
                 redact_url(self.restore.source),
+                _describe_latest_moment(self.restore.source),
             )
-            citizen = self.restore.start_citizen(report, settings, credentials, end)
+            with _advising_manual_restore(self.restore.source):
+                citizen = self.restore.start_citizen(report, settings, credentials, end)
         else:
             citizen = opening.start_citizen(settings, credentials, end, self.may_create)
         assert citizen.archiver is not None
@@ -55,10 +60,17 @@ class AutoRestore:
             # Until a new span has its state, no write could be restored.
             report("archiving the state")
             citizen.complete_archive()
+            _warn_of_unusable_keys(settings, self.restore.keys)
         except BaseException:
             citizen.close()
             raise
         citizen.archiver.on_takeover = partial(_stop, citizen, self.restore.source)
+        if citizen.state.applied_log.replica.is_held:
+            log.warning(
+                "island %r is held, because it continues a held copy. Its actors, timers and runs "
+                "wait until you call island.release() or run `paxos-ray release`",
+                settings.island,
+            )
         return citizen
 
     def _needs_restore(self, settings: Settings) -> bool:
@@ -87,6 +99,46 @@ class AutoRestore:
                 "start, omit the option"
             )
         return bool(archived)
+
+
+def _describe_latest_moment(url: str) -> str:
+    with reaching_store(has_files=False):
+        times = [span.until for last in written_folders(url)[-1:] for span in spans_in(last)]
+    if not times:
+        return ""  # the restore reports what is missing
+    latest = max(times)
+    age = timedelta(seconds=max(0, round((datetime.now(UTC) - latest).total_seconds())))
+    return f", as of {latest.astimezone().isoformat(' ', 'seconds')} ({age} ago)"
+
+
+@contextmanager
+def _advising_manual_restore(url: str) -> Iterator[None]:
+    """Add advice to errors about the archive's files: `auto_restore` never accepts their loss."""
+    try:
+        yield
+    except StorageError as error:
+        is_in_archive = str(error.path).startswith((url, redact_url(url)))
+        if type(error) is not StorageError or error.errno is not None or not is_in_archive:
+            raise
+        raise StorageError(
+            error.path,
+            f"{error.why.rstrip('.')}. If files are lost permanently, restore the rest: start once "
+            f"with from_backup={redact_url(url)!r} and hold=False, and without auto_restore and "
+            "create=False",
+        ) from error.__cause__
+
+
+def _warn_of_unusable_keys(settings: Settings, keys: PrivateKeys) -> None:
+    """Omitting `decrypt_with` is not a mistake: it keeps the private key off the server."""
+    try:
+        if settings.encrypt_to and keys.identities:
+            keys.require(settings.encrypt_to, str(settings.archive))
+    except (StorageError, InvalidArgument) as error:
+        log.warning(
+            "island %r cannot be restored automatically until you fix decrypt_with: %s",
+            settings.island,
+            error,
+        )
 
 
 def _stop(citizen: Citizen, url: str) -> None:

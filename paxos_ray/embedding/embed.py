@@ -112,7 +112,8 @@ def embed(
     - `encrypt_to`: an age public key, or a list of them, to which the archive and backups are
       encrypted. Pass it on every start. Needs the `encryption` extra.
     - `decrypt_with`: the age private key for a restore, the path of a key file, or a list of them.
-      A key file is read only if this call restores encrypted data.
+      A key file is read only if this call restores encrypted data, or with `auto_restore`, which
+      logs a warning if the key could not restore the archive.
     - `hold`: whether the restored island runs no hosts, timers and messages until
       `Island.release`. By default it is held, since it would repeat the payments and mails of the
       original. A later start with False releases it, too.
@@ -169,13 +170,19 @@ def embed(
         if settings.archive is None or from_backup is not None:
             raise InvalidArgument(
                 "auto_restore restores from the island's own archive: pass archive, and omit "
-                "from_backup"
+                "from_backup. To restore manually, omit auto_restore and pass hold=False"
             )
         from paxos_ray.embedding.auto_restore import AutoRestore
         from paxos_ray.embedding.restoring import Restore
 
         latest = Restore(
-            settings.archive, None, hold=False, accept_loss=False, secret=secret, keys=keys
+            settings.archive,
+            None,
+            hold=False,
+            accept_loss=False,
+            secret=secret,
+            keys=keys,
+            requires_all_values=True,
         )
         automatic = AutoRestore(latest, create)
     if from_backup is not None:

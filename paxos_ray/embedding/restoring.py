@@ -64,6 +64,7 @@ class Restore:
     accept_loss: bool
     secret: str | bytes | None = field(repr=False)
     keys: PrivateKeys
+    requires_all_values: bool = False
 
     def start_citizen(
         self, report: Callable[[str], None], settings: Settings, credentials: Credentials, end: End
@@ -135,6 +136,7 @@ class Restore:
             uuid.uuid4().hex[:8], republic, republic, founder=True, accepts_loss=self.accept_loss
         )
         with saved_state(self.source, self.moment, self.secret, report, keys=self.keys) as saved:
+            saved.warn_of_dropped_encryption(settings)
             record = json.dumps({"format": FORMAT, **self._origin(republic)._asdict()})
             write_bytes(f"{settings.storage}/{RESTORED}", record.encode())
             initial = saved.initial._replace(snapshot=[LocalContent(saved.content)], hold=self.hold)
@@ -142,7 +144,11 @@ class Restore:
         try:
             values = citizen.large_values
             for value in stored_values(
-                settings.island, saved.folder, values.referenced(), self.keys
+                settings.island,
+                saved.folder,
+                values.referenced(),
+                self.keys,
+                self.requires_all_values,
             ):
                 report(f"large value of {value.content.size / 1e6:,.0f} MB")
                 for number, piece in enumerate(value.pieces()):

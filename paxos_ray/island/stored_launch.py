@@ -19,6 +19,7 @@ from paxos_ray.machines.values.checks import flag
 from paxos_ray.storage.archives.writer import folder_to_continue
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
+from paxos_ray.storage.paths import is_same
 from paxos_ray.wire.errors import InvalidArgument, NotStored, WrongSecret
 from paxos_ray.wire.settings import LaunchHistory, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
@@ -67,6 +68,8 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     """Add the launch id, Python version and archive folder to the settings of a stored island.
     `plan` is None for its first launch. Raises `StorageError` if its archive cannot be read."""
     options = None if plan is None else latest_options(plan)
+    if options is not None:
+        _warn_of_changes(options[0], settings)
     last_launch = "" if options is None else options[0].launch
     number = launch_number(last_launch) + 1
     launch = f"{number:0{LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
@@ -82,6 +85,31 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
             plan.republic,
         )
     return replace(settings, launch=launch, python=PYTHON, archive_folder=folder, history=history)
+
+
+def _warn_of_changes(last: Settings, settings: Settings) -> None:
+    """Log changes since the last start that weaken the island's backups if they are mistakes."""
+    if last.archive and settings.archive and not is_same(last.archive, settings.archive):
+        log.warning(
+            "island %r now archives to %r, but its last start used %r, which receives no more "
+            "writes. If this is a mistake, restart with the previous archive",
+            settings.island,
+            redact_url(settings.archive),
+            redact_url(last.archive),
+        )
+    if last.encrypt_to:
+        warn_if_unencrypted(settings, "had encrypt_to at its last start")
+
+
+def warn_if_unencrypted(settings: Settings, reason: str) -> None:
+    """Log a warning if there is no `encrypt_to`, although this `reason` suggests one."""
+    if not settings.encrypt_to:
+        log.warning(
+            "island %r %s, but its backups and any archive will not be encrypted. To encrypt "
+            "them, pass encrypt_to (--encrypt-to) on every start",
+            settings.island,
+            reason,
+        )
 
 
 def began_embedded(plan: RestartPlan) -> bool:

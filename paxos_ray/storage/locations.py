@@ -192,6 +192,24 @@ def names_in(url: str) -> list[str]:
         return _on_server(url, list_names)
 
 
+def reject_folder(url: str) -> None:
+    """Raise `StorageError` if `url`, which contains no archive, is a folder instead of a backup."""
+    if is_url(url):
+        # In an object store, a file's name can also be a prefix of other names.
+        is_folder = bool(names_in(url)) and not _has_content(url)
+    else:
+        is_folder = os.path.isdir(url)
+    if is_folder:
+        raise StorageError(url, "there is no archive in this folder. For a backup, name its file")
+
+
+def _has_content(url: str) -> bool:
+    try:
+        return bool(read_end(url, 1))
+    except StorageError:
+        return False
+
+
 def check_parent(url: str) -> None:
     """Raise `StorageError` unless the bucket or the parent directory of `url` exists. This tells an
     empty folder from a misspelled URL or a volume that is not mounted."""

@@ -79,10 +79,10 @@ def url_of(place: object, argument: str = "a backup") -> str:
             f"{argument} must be a path or a URL, as str or Path, not {_quoted(place)}"
         )
     if _SCHEME.match(text) and not text.startswith("file:"):
-        raise InvalidArgument(
-            f"{argument} {_quoted(text)} is a URL with a slash missing: give URLs as str, not as "
-            "Path"
-        )
+        advice = "give URLs as str, not as Path"
+        if isinstance(place, str):
+            advice = f"start it with {text.partition(':')[0]}://"
+        raise InvalidArgument(f"{argument} {_quoted(text)} is a URL with a slash missing: {advice}")
     return str(local_path(text, argument).absolute()) + ("/" if text.endswith("/") else "")
 
 

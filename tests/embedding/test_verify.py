@@ -80,7 +80,8 @@ def test_the_result_says_what_was_not_checked(source, tmp_path):
     assert ("Only the ciphertext" in str(result.notes)) == is_encrypted
     assert "Signatures were not checked" in str(result.notes)
     result = verify(source, decrypt_with=KEY_FILE, secret=SECRET)
-    assert (result.problems, result.notes, result.ciphertext_only) == ((), (), 0)
+    assert (result.problems, result.ciphertext_only) == ((), 0)
+    assert ["not encrypted" in note for note in result.notes] == ([] if is_encrypted else [True])
     assert verify(source, decrypt_with=new_key().private).is_intact != is_encrypted
     with pytest.raises(paxos_ray.WrongSecret):
         verify(source, secret="another secret, just as long")
@@ -178,7 +179,7 @@ def test_the_command_works_without_ray(tmp_path):
 
     archive = shutil.copytree(ARCHIVES / "encrypted", tmp_path / "archive")
     ran = run(archive)
-    assert ran.returncode == 0 and "verifying: 1 file" in ran.stderr, ran.stderr
+    assert ran.returncode == 0, ran.stderr
     assert "Only the ciphertext was checked" in ran.stdout and " old." in ran.stdout
     next(archive.rglob("*.log")).unlink()
     ran = run(archive, "--decrypt-with", KEY_FILE, "--json")

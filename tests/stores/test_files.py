@@ -15,6 +15,7 @@ from paxos_ray.storage.locations import (
     read_bytes,
     read_end,
     reading,
+    reject_folder,
     store_timeout,
     write_bytes,
     writing,
@@ -155,3 +156,10 @@ def test_a_folder_is_read_over_plain_http(store):
     folder = json.loads(store.environment["FSSPEC_WEBDAV"])["base_url"] + "/bucket/folder/"
     assert "file" in names_in(folder)
     assert download(folder + "file") == next(read_bytes([folder + "file"])) == b"content"
+
+
+def test_a_folder_is_not_mistaken_for_a_backup(store):
+    upload(f"{store.url}/nightly/monday")
+    reject_folder(f"{store.url}/nightly/monday")
+    with pytest.raises(StorageError, match="name its file"):
+        reject_folder(f"{store.url}/nightly")

@@ -96,7 +96,7 @@ def verify(
     files. Without --decrypt-with, only the ciphertext of encrypted files is checked.
     """
     result = secret.try_candidates(
-        lambda key: paxos_ray.verify(url, decrypt_with=decrypt_with, secret=key, progress=True)
+        lambda key: paxos_ray.verify(url, decrypt_with=decrypt_with, secret=key)
     )
     url = paxos_ray.redact_url(url)
     age_s = None if result.age is None else result.age.total_seconds()

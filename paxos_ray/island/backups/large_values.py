@@ -137,10 +137,11 @@ def stored_values(
     folder: str,
     values: Mapping[Content, Sequence[str]],
     private_keys: PrivateKeys = NO_KEYS,
+    requires_all: bool = False,
 ) -> Iterator[Sendable]:
     """Read these values for an island that is being restored, from the folder of a backup or an
     archive. Warns with `ValuesMissing` of those that are not there. Raises `StorageError` if one is
-    damaged."""
+    damaged or, with `requires_all`, missing."""
     if not values:
         return
     index = ValueIndex(folder, private_keys)
@@ -148,10 +149,15 @@ def stored_values(
         key for content, keys in values.items() if index.find(content) is None for key in keys
     )
     if missing:
-        where = redact_url(folder)
-        text = f"island {island!r} is restored without large values that are not in {where}"
+        cause = f"are not in {redact_url(folder)}"
+        if index.missing_key_files:
+            key_files = ", ".join(index.missing_key_files)
+            cause = f"cannot be located in {redact_url(folder)} (missing file: {key_files})"
         if index.has_locked_values:
-            text += " or need another private key"
+            cause += " or need another private key"
+        if requires_all:
+            raise StorageError(folder, f"some large values {cause}: {format_keys(missing)}")
+        text = f"island {island!r} is restored without large values that {cause}"
         warn_of_missing(text, missing, stacklevel=7)
     for content, keys in values.items():
         if (name := index.find(content)) is None:

@@ -18,6 +18,7 @@ from paxos_ray.core.retirement import EPOCH, next_epoch
 from paxos_ray.island.backups.large_values import (
     FOLDER,
 )
+from paxos_ray.island.stored_launch import warn_if_unencrypted
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.storage.archives.layout import LOG, folders
 from paxos_ray.storage.archives.search import (
@@ -32,7 +33,7 @@ from paxos_ray.storage.archives.values import values_in
 from paxos_ray.storage.backups.backup_file import KIND, BackupFile
 from paxos_ray.storage.backups.container import Container
 from paxos_ray.storage.backups.encryption import NO_KEYS, KeyNeeded, PrivateKeys
-from paxos_ray.storage.locations import reading, url_of
+from paxos_ray.storage.locations import reading, reject_folder, url_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress
 from paxos_ray.wire.codec import seal
@@ -43,6 +44,7 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.events import IslandEvent, event_now
 from paxos_ray.wire.reports import InitialState
+from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 from paxos_ray.wire.urls import redact_url
 
@@ -58,6 +60,12 @@ class SavedState(NamedTuple):
     initial: InitialState
     folder: str
     content: Iterable[bytes] = ()
+    was_encrypted: bool = False
+
+    def warn_of_dropped_encryption(self, settings: Settings) -> None:
+        """Log a warning if the source is encrypted and the new island's backups will not be."""
+        if self.was_encrypted:
+            warn_if_unencrypted(settings, "is being restored from encrypted files")
 
 
 @contextmanager
@@ -76,8 +84,8 @@ def saved_state(
     Raises `StorageError`, `NotAdmitted`, `InvalidArgument`."""
     url = url_of(source)
     is_archive = bool(folders(url))
-    if not is_archive and Path(url).is_dir():
-        raise StorageError(url, "there is no archive in this folder")
+    if not is_archive:
+        reject_folder(url)
     if not is_archive and at is not None:
         raise StorageError(
             url, "this is a backup, which has only one state, not an archive: leave `at` out"
@@ -108,14 +116,14 @@ def saved_state(
             number = next_epoch([last, top.government]) + EPOCH  # there may have been elections
             return InitialState([], (), number, top, restoring=True, has_rows=file.has_rows)
 
-        top = file.backup.position
+        top, was_encrypted = file.backup.position, bool(file.recipients)
         if file.has_rows:
             top = max((entry.position for entry, _ in following()), default=top)
             batches = _in_batches(
                 takewhile(lambda each: each[0].position <= top, following()), report
             )
             with closing(_reported(file, "copied", report, underway_bytes or 0)) as parts:
-                yield SavedState(initial(top), values_folder, chain(parts, batches))
+                yield SavedState(initial(top), values_folder, chain(parts, batches), was_encrypted)
             return
 
         def with_entries() -> InitialState:
@@ -124,7 +132,7 @@ def saved_state(
             return state._replace(entries=tuple(entries), outcomes=outcomes or None)
 
         with closing(_reported(file, "read", report)) as parts:
-            yield SavedState(with_entries(), values_folder, parts)
+            yield SavedState(with_entries(), values_folder, parts, was_encrypted)
 
 
 @contextmanager

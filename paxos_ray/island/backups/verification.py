@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -11,11 +10,10 @@ from paxos_ray.island.backups.large_values import FOLDER
 from paxos_ray.machines.values.checks import flag
 from paxos_ray.storage.archives.layout import ArchivedSpan, folders
 from paxos_ray.storage.backups.encryption import KeySources, PrivateKeys
-from paxos_ray.storage.locations import source_of
+from paxos_ray.storage.locations import reject_folder, source_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.verification.archive import check_archive_files
 from paxos_ray.storage.verification.files import FileChecker
-from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import credentials_of
 
 
@@ -31,7 +29,8 @@ class Verification:
         files: The number of files that were checked.
         ciphertext_only: How many of them were not decrypted, because no private key matched.
         problems: A message for each damaged or missing file.
-        notes: Messages about what could not be checked.
+        notes: Messages about what could not be checked, and about unencrypted files if
+            `decrypt_with` was passed.
     """
 
     spans: tuple[ArchivedSpan, ...]
@@ -96,8 +95,7 @@ def verify(
 
 
 def _check_backup(url: str, checker: FileChecker) -> list[ArchivedSpan]:
-    if os.path.isdir(url):
-        raise StorageError(url, "there is no archive in this folder. For a backup, name its file")
+    reject_folder(url)
     file = checker.check_state(url)
     checker.check_values(url + FOLDER)
     if file is None:

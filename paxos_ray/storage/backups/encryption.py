@@ -46,9 +46,12 @@ def parse_recipients(encrypt_to: object) -> tuple[str, ...]:
         raise InvalidArgument(f"encrypt_to must be a string or a non-empty list of them: {advice}")
     if any(_PRIVATE_PREFIX in key.upper() for key in keys):
         raise InvalidArgument(f"encrypt_to contains a private key: {advice}")
+    if not all(map(_key_lines, keys)):
+        raise InvalidArgument(f"encrypt_to contains a string without a key: {advice}")
+    lines = [line for text in keys for line in _key_lines(text)]
     pyrage = load_pyrage()
     try:
-        return tuple(sorted({str(pyrage.x25519.Recipient.from_str(key.strip())) for key in keys}))
+        return tuple(sorted({str(pyrage.x25519.Recipient.from_str(line)) for line in lines}))
     except (pyrage.RecipientError, UnicodeError):
         raise InvalidArgument(f"encrypt_to contains an invalid key: {advice}") from None
 
@@ -91,10 +94,12 @@ class PrivateKeys:
 
     def __init__(self, decrypt_with: KeySources | None = None) -> None:
         self._given: list[Any] = []
-        self._paths: list[str] = []
+        self._paths: dict[str, str] = {}  # by the label that errors use
         if decrypt_with is None:
             return
-        for source in decrypt_with if isinstance(decrypt_with, list | tuple) else [decrypt_with]:
+        sources = decrypt_with if isinstance(decrypt_with, list | tuple) else [decrypt_with]
+        for number, source in enumerate(sources, 1):
+            label = f"entry {number} of decrypt_with" if len(sources) > 1 else "decrypt_with"
             text = os.fspath(source) if isinstance(source, os.PathLike) else source
             if not isinstance(text, str) or not text or "\0" in text:
                 raise InvalidArgument(
@@ -102,14 +107,18 @@ class PrivateKeys:
                     "of them"
                 )
             if _PRIVATE_PREFIX in text.upper() and not os.path.exists(text):
-                self._given += _parse_identities(text, "decrypt_with")
+                self._given += _parse_identities(text, label)
             else:
-                self._paths.append(os.path.expanduser(text))
+                self._paths[label] = os.path.expanduser(text)
 
     @cached_property
     def identities(self) -> dict[str, Any]:
         """The private keys, by public key. Raises `KeyNeeded` or `InvalidArgument`."""
-        from_files = [identity for path in self._paths for identity in _read_key_file(path)]
+        from_files = [
+            identity
+            for label, path in self._paths.items()
+            for identity in _read_key_file(path, label)
+        ]
         return {str(identity.to_public()): identity for identity in self._given + from_files}
 
     def can_decrypt(self, recipients: Sequence[str]) -> bool:
@@ -139,22 +148,28 @@ class PrivateKeys:
 NO_KEYS = PrivateKeys()
 
 
-def _read_key_file(path: str) -> list[Any]:
+def _read_key_file(path: str, label: str) -> list[Any]:
     try:
         with Path(path).open(encoding="utf-8-sig", errors="replace") as file:
             text = file.read(_MAX_KEY_FILE_BYTES)
     except OSError as error:
         raise KeyNeeded(
-            "decrypt_with",
+            label,
             f"the key file cannot be read ({error.strerror}): pass the path of a file from "
             f"age-keygen, or a private key, which starts with {_PRIVATE_PREFIX}",
         ) from None
     return _parse_identities(text, f"the key file {path}")
 
 
+def _key_lines(text: str) -> list[str]:
+    """The lines of a key file, without comments, blank lines and a byte order mark."""
+    lines = map(str.strip, text.removeprefix("\ufeff").splitlines())
+    return [line for line in lines if line and not line.startswith("#")]
+
+
 def _parse_identities(text: str, source: str) -> list[Any]:
     pyrage = load_pyrage()
-    lines = [line for line in map(str.strip, text.splitlines()) if line and line[0] != "#"]
+    lines = _key_lines(text)
     try:
         identities = [pyrage.x25519.Identity.from_str(line) for line in lines]
     except (pyrage.IdentityError, UnicodeError):

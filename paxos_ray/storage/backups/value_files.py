@@ -91,6 +91,9 @@ class ValueIndex:
         self.has_locked_values = False
         """Whether some values need another private key."""
         self._names = set(names_in(folder))
+        key_files = filter(None, map(key_file_of, filter(FILE_NAME.fullmatch, self._names)))
+        self.missing_key_files = sorted(set(key_files) - self._names)
+        """The naming keys that are missing although their values are in the folder."""
         self._encryptions: list[Encryption | None] = [None]
         self._key_error: StorageError | None = None
         for name in sorted(name for name in self._names if name.endswith(KEY_SUFFIX)):

@@ -110,6 +110,11 @@ class FileChecker:
         self._check_signature(file, url, purpose)
         deque(self._parts(file), maxlen=0)
         self._needed_values.update(file.value_names)
+        if self._keys.identities and not file.recipients:
+            self.notes.add(
+                "A private key was given, but the data is not encrypted. To encrypt new backups "
+                "and archives, pass encrypt_to (--encrypt-to)."
+            )
         if not file.is_framed:
             self.notes.add(
                 "Files in the formats of release 0.15 and earlier do not list their large values, "

@@ -1,0 +1,151 @@
+"""Configuration mistakes and archive damage must be reported before they cause data loss."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+import paxos_ray
+from paxos_ray import InvalidArgument, StorageError, ValuesMissing, verify
+from paxos_ray.cli import main
+from paxos_ray.storage.backups.encryption import parse_recipients
+from paxos_ray.storage.locations import write_bytes
+from tests.released.framed import BACKUPS
+from tests.support.backup_files import new_key
+
+KEY, NEW_KEY = new_key(), new_key()
+
+
+@pytest.fixture
+def archive(tmp_path):
+    return tmp_path / "archive"
+
+
+@pytest.fixture
+def server(embed, archive):
+    return partial(embed, archive=archive, auto_restore=True)
+
+
+def test_a_changed_archive_is_reported(server, archive, caplog):
+    server().shutdown()
+    server(archive=f"{archive}/").shutdown()
+    assert "last start" not in caplog.text
+    server(archive=f"{archive}\r", create=False)
+    assert f"'{archive}'" in caplog.text and f"'{archive}\\r'" in caplog.text
+
+
+def test_auto_restore_reports_the_moment(server, archive, tmp_path, caplog):
+    server().shutdown()
+    (span,) = paxos_ray.archived(archive)
+    server(storage=tmp_path / "new")
+    assert f"{span.until.astimezone():%Y-%m-%d %H:%M:%S}" in caplog.text
+    assert "is held" not in caplog.text
+
+
+@pytest.mark.parametrize("pattern", ["*.key", "*-*"])
+def test_auto_restore_needs_all_large_values(server, archive, tmp_path, pattern):
+    server = partial(server, encrypt_to=KEY.public, decrypt_with=KEY.private)
+    island = server()
+    island.large_map("files").put("logo", b"pixels")
+    island.shutdown()
+    shutil.rmtree(tmp_path / "state")
+    (path,) = archive.glob(f"values/{pattern}")
+    moved = path.rename(tmp_path / "moved")
+    before = set(archive.rglob("*"))
+    with pytest.raises(StorageError, match=r"logo.*hold=False") as caught:
+        server(create=False)
+    assert (path.name in str(caught.value)) == (pattern == "*.key")
+    assert set(archive.rglob("*")) == before
+    with pytest.warns(ValuesMissing):
+        server("copy", from_backup=archive, archive=None, auto_restore=False)
+    moved.rename(path)
+    assert server(create=False).large_map("files").get("logo") == b"pixels"
+
+
+def test_the_advice_for_a_lost_log_works(embed, server, archive, tmp_path):
+    island = server()
+    island.counter("sold").increment()
+    island.shutdown()
+    shutil.rmtree(tmp_path / "state")
+    max(archive.glob("*/*.log")).unlink()
+    with pytest.raises(StorageError, match=r"hold=False.*auto_restore.*create=False") as caught:
+        server(create=False)
+    at = re.search("at='(.*?)'", str(caught.value))[1]
+    embed(archive=archive, from_backup=archive, at=at, hold=False).shutdown()
+    assert not server(create=False).status().held
+
+
+@pytest.mark.parametrize("source", ["missing.key", __file__, KEY.private], ids=range(3))
+def test_an_unusable_private_key_is_reported_at_the_start(server, caplog, source):
+    for usable in None, NEW_KEY.private:
+        server(encrypt_to=NEW_KEY.public, decrypt_with=usable).shutdown()
+    assert "decrypt_with" not in caplog.text
+    server(encrypt_to=NEW_KEY.public, decrypt_with=source)
+    assert "decrypt_with" in caplog.text and KEY.private not in caplog.text
+
+
+def test_dropped_encryption_is_reported(embed, tmp_path, caplog):
+    island = embed(encrypt_to=KEY.public)
+    options = {"from_backup": island.backup(tmp_path / "backup").url, "decrypt_with": KEY.private}
+    island.shutdown()
+    embed("encrypted", encrypt_to=NEW_KEY.public, **options)
+    assert "not be encrypted" not in caplog.text
+    embed()
+    assert caplog.text.count("not be encrypted") == 1
+    embed("plain", **options)
+    assert caplog.text.count("not be encrypted") == 2
+
+
+def test_verify_with_a_key_reports_plaintext():
+    assert "not encrypted" in str(verify(BACKUPS / "plain.backup", decrypt_with=KEY.private).notes)
+    assert "not encrypted" not in str(verify(BACKUPS / "plain.backup").notes)
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
+def test_auto_restore_reports_a_hold(embed, server, archive, tmp_path, caplog):
+    server().shutdown()
+    embed(storage=tmp_path / "copy", from_backup=archive, archive=archive).shutdown()
+    assert server(storage=tmp_path / "new").status().held
+    assert "is held" in caplog.text and "release()" in caplog.text
+
+
+def test_a_remote_folder_of_backups_is_not_an_archive(embed, tmp_path):
+    url = f"memory://{tmp_path.name}/nightly/"
+    write_bytes(f"{url}shop.backup", (BACKUPS / "plain.backup").read_bytes())
+    with pytest.raises(StorageError, match="name its file"):
+        verify(url)
+    with pytest.raises(StorageError, match="name its file"):
+        embed(from_backup=url)
+    assert verify(f"{url}shop.backup").spans
+
+
+@pytest.mark.parametrize("entry", ["missing.key", KEY.private[1:], KEY.private[:-1]], ids=range(3))
+def test_a_bad_entry_is_identified_but_not_quoted(entry):
+    with pytest.raises((StorageError, InvalidArgument), match="entry 2 of") as caught:
+        verify(BACKUPS / "plain.backup", decrypt_with=[NEW_KEY.private, entry])
+    assert entry not in str(caught.value)
+
+
+def test_encrypt_to_accepts_the_text_of_a_recipients_file():
+    text = f"\ufeff# server\r\n{KEY.public}\r\n\r\n# offline\r\n{NEW_KEY.public}\r\n"
+    assert set(parse_recipients(text)) == {KEY.public, NEW_KEY.public}
+    for empty in "# no key", [KEY.public, ""]:
+        with pytest.raises(InvalidArgument):
+            parse_recipients(empty)
+
+
+def test_the_advice_for_a_missing_slash_fits_the_type():
+    with pytest.raises(InvalidArgument, match="start it with s3://"):
+        verify("s3:/bucket")
+    with pytest.raises(InvalidArgument, match="not as Path"):
+        verify(Path("s3://bucket"))
+
+
+def test_verify_shows_no_progress_without_a_terminal(capfd):
+    with pytest.raises(SystemExit, match="0"):
+        main(["verify", str(BACKUPS / "plain.backup")])
+    assert "verifying" not in capfd.readouterr().err
