@@ -13,6 +13,7 @@ import paxos_ray
 from paxos_ray import InvalidArgument, StorageError, ValuesMissing, verify
 from paxos_ray.cli import main
 from paxos_ray.storage.backups.encryption import parse_recipients
+from paxos_ray.storage.backups.value_files import write_naming_key
 from paxos_ray.storage.locations import write_bytes
 from tests.released.framed import BACKUPS
 from tests.support.backup_files import new_key
@@ -149,3 +150,30 @@ def test_verify_shows_no_progress_without_a_terminal(capfd):
     with pytest.raises(SystemExit, match="0"):
         main(["verify", str(BACKUPS / "plain.backup")])
     assert "verifying" not in capfd.readouterr().err
+
+
+def test_a_failed_encrypted_backup_leaves_no_values(embed, tmp_path, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    island = embed(encrypt_to=KEY.public)
+    island.large_map("files").put("a", b"content")
+    island.backup(tmp_path / "backup")
+    before = set((tmp_path / "backup.values").iterdir())
+    monkeypatch.setattr("paxos_ray.island.backups.large_values.write_naming_key", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        island.backup(tmp_path / "backup")
+    assert set((tmp_path / "backup.values").iterdir()) == before
+
+
+def test_an_overtaken_encrypted_backup_does_not_report_success(embed, tmp_path, monkeypatch):
+    def overtake(*arguments):
+        write_naming_key(*arguments)
+        monkeypatch.undo()
+        island.backup(tmp_path / "backup")
+
+    island = embed(encrypt_to=KEY.public)
+    island.large_map("files").put("a", b"content")
+    monkeypatch.setattr("paxos_ray.island.backups.large_values.write_naming_key", overtake)
+    with pytest.raises(StorageError, match="another backup"):
+        island.backup(tmp_path / "backup")

@@ -36,7 +36,7 @@ from paxos_ray.storage.backups.value_files import (
     write_naming_key,
     writing_value,
 )
-from paxos_ray.storage.locations import delete, names_in, write_bytes
+from paxos_ray.storage.locations import delete, names_in, store_timeout, write_bytes
 from paxos_ray.wire.errors import PaxosError, StorageError, TimedOut, ValuesMissing, error_line
 from paxos_ray.wire.large_values import Content, format_keys, split_key
 from paxos_ray.wire.urls import redact_url
@@ -51,6 +51,7 @@ PROLONG_INTERVAL_S = 10.0
 """How often a backup extends the life of values that no key refers to any more."""
 
 _TRANSFER_TIMEOUT_S = 600.0  # for one value
+_CLEANUP_TIMEOUT_S = 2.0
 _RETRY_DELAY_S = 0.2  # before citizens that did not answer are asked again
 
 
@@ -130,6 +131,25 @@ def earlier_value_files(url: str) -> list[str]:
     so encrypted values without one may belong to a backup in progress and are excluded."""
     names = set(filter(FILE_NAME.fullmatch, names_in(url + FOLDER)))
     return [url + FOLDER + name for name in sorted(names) if (key_file_of(name) or name) in names]
+
+
+def own_value_files(url: str, encryption: Encryption | None) -> set[str]:
+    """The URLs of the value files that only this encrypted backup uses."""
+    if encryption is None:
+        return set()
+    folder = url + FOLDER
+    return {folder + name for name in names_in(folder) if name.startswith(encryption.id)}
+
+
+@contextmanager
+def deleting_values_on_error(url: str, encryption: Encryption | None) -> Iterator[None]:
+    """Delete the values of an encrypted backup that fails, since no later one can reuse them."""
+    try:
+        yield
+    except BaseException:
+        with suppress(StorageError), store_timeout(_CLEANUP_TIMEOUT_S):
+            delete(sorted(own_value_files(url, encryption)))
+        raise
 
 
 def stored_values(

@@ -18,7 +18,9 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.backups.large_values import (
+    deleting_values_on_error,
     earlier_value_files,
+    own_value_files,
     retained,
     save_values,
     warn_of_missing,
@@ -66,7 +68,11 @@ def write_backup(
         failures += donors.FAILURES
     encryption = _encryption_for(client, encrypt_to, deadline)
     replaced = [] if encryption is None else earlier_value_files(url)
-    with writing(url) as path, display(f"backup of island {name!r}", progress) as report:
+    with (
+        writing(url) as path,
+        deleting_values_on_error(url, encryption),
+        display(f"backup of island {name!r}", progress) as report,
+    ):
         most_bytes = 0
         damaged: dict[str, str] = {}
 
@@ -81,7 +87,9 @@ def write_backup(
             list_objects(client)  # a read, after which `seen` is past all acknowledged writes
             donor = find_donor(client, client.seen or NOTHING, deadline, damaged)
             try:
-                backup, lost = _write_files(path, url, client, donor, on_progress, encryption)
+                backup, lost, has_values = _write_files(
+                    path, url, client, donor, on_progress, encryption
+                )
                 break
             except WrongTotals as error:
                 damaged[donor.id] = f"the state file of {donor.id} is damaged: {error.why}"
@@ -94,6 +102,11 @@ def write_backup(
                 if deadline.expired:
                     reason = error if isinstance(error, TimedOut) else type(error).__name__
                     raise TimedOut(f"island {name!r} does not send its state ({reason})") from None
+    if has_values and encryption is not None and not own_value_files(url, encryption):
+        raise StorageError(
+            url,
+            "another backup to this file deleted its large values: back up again, one at a time",
+        )
     try:
         delete(replaced)
     except StorageError as error:
@@ -127,8 +140,9 @@ def _write_files(
     donor: Donor,
     report: Callable[[str], None],
     encryption: Encryption | None,
-) -> tuple[Backup, list[str]]:
-    """Write the file and the large values. Also returns the keys whose values are lost."""
+) -> tuple[Backup, list[str], bool]:
+    """Write the file and the large values. Also returns the keys whose values are lost, and
+    whether there are any large values."""
 
     def report_bytes(size: int) -> None:
         report(f"{size / 1e6:,.0f} MB copied")
@@ -159,4 +173,4 @@ def _write_files(
         else:
             content = with_rows(chain([first_part], parts), snapshot, report)
             backup = save(path, url, origin, content, sign, donor.rows_until, framing, values.keys)
-        return backup, save_values(client, url, values, report, encryption)
+        return backup, save_values(client, url, values, report, encryption), bool(values)
