@@ -47,7 +47,7 @@ _CLIENT_WAITS: Final = (
 
 
 class Use(Enum):
-    """Who needs a group whose class has not been passed."""
+    """The kind of caller that needs a group whose class has not been passed."""
 
     PROGRAM = auto()
     """The program itself. That is its own decision, so the stored code starts immediately."""

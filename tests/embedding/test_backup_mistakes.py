@@ -170,10 +170,11 @@ def test_an_overtaken_encrypted_backup_does_not_report_success(embed, tmp_path, 
     def overtake(*arguments):
         write_naming_key(*arguments)
         monkeypatch.undo()
-        island.backup(tmp_path / "backup")
+        island.backup(url)
 
+    url = f"memory:/{tmp_path}/backup"
     island = embed(encrypt_to=KEY.public)
     island.large_map("files").put("a", b"content")
     monkeypatch.setattr("paxos_ray.island.backups.large_values.write_naming_key", overtake)
     with pytest.raises(StorageError, match="another backup"):
-        island.backup(tmp_path / "backup")
+        island.backup(url)

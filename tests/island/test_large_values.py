@@ -34,13 +34,13 @@ def test_a_backup_has_the_values_of_keys_that_are_being_overwritten(
     def overwrite_before(step: str, module: Any = backup) -> None:
         original = getattr(module, step)
 
-        def overwrite(*arguments: Any) -> Any:
+        def overwrite(*arguments: Any, **options: Any) -> Any:
             models.put("v1", step)
             written = island._client.seen  # the donor is a follower, which applies it later
             await_status(
                 island, lambda s: all(c.alive and c.applied >= written for c in s.citizens)
             )
-            return original(*arguments)
+            return original(*arguments, **options)
 
         monkeypatch.setattr(module, step, overwrite)
 
