@@ -178,7 +178,7 @@ def cancelled_timer_runs(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Turns, "_advance_first", "turn.timer is not None and", "False and")
 
 
-@mutant(ONCE, run=actors)
+@mutant(STATE, ONCE, run=actors)
 def idempotency_key_read_too_early(patch: pytest.MonkeyPatch) -> None:
     """An idempotency key is looked up before the actor's earlier turns are committed."""
     plant(patch, ActorReads, "look_up_key", "actor.after_commits(read)", "read()")
