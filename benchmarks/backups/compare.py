@@ -13,8 +13,8 @@ from rich.console import Console
 from benchmarks.backups import subject
 from benchmarks.releases.compare import ROOT, answer_of, start_caller
 from benchmarks.report import Report
+from paxos_ray.storage.backups.encryption import load_pyrage
 from tests.released.installed import unpacked
-from tests.support.backup_files import new_key
 
 BASELINE = "0.15.0"
 
@@ -41,10 +41,11 @@ def _run_trials(
         arguments = str(folder / name), kind, str(megabytes)
         return start_caller(release, *arguments, module=subject.__name__)
 
+    public_key = str(load_pyrage().x25519.Identity.generate().to_public())
     with start(unpacked(BASELINE), "old") as old, start(ROOT, "new") as new:
         answer_of(old)
         answer_of(new)
-        cases = {BASELINE: (old, ""), "checkout": (new, ""), "encrypted": (new, new_key().public)}
+        cases = {BASELINE: (old, ""), "checkout": (new, ""), "encrypted": (new, public_key)}
         results: dict[str, list[dict[str, float]]] = {name: [] for name in cases}
         for _ in range(trials):
             for name, (process, key) in cases.items():
