@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from paxos_ray.cli import cluster, folders, secret
+from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.commands.actor_lookup import find_actors, key_json, within
 from paxos_ray.cli.commands.actor_output import message_json, message_text
+from paxos_ray.cli.commands.interventions import check_message_found, revive_messages
 from paxos_ray.cli.commands.values import print_result
-from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.options import TIMEOUT_S, Address, IslandName, Json, JsonLines, Timeout
 from paxos_ray.cli.output.render import print_row, say, to_json
 from paxos_ray.cli.signals import until_pipe_closes
@@ -81,11 +81,9 @@ def revive(
     """Deliver a dead message again, or all of them, and print how many there were."""
     with cluster.running(address):
         messages = _messages(name, group, timeout)
-        if group is None:
-            folders.require_program(name, "a message to an object")
-        count = within(timeout, partial(messages.revive, id))
+        count = within(timeout, partial(revive_messages, name, group, messages, id))
     print_result(as_json, count, island=name, group=group, revived=count)
-    _check_found(id, count, group)
+    check_message_found(id, count, group)
 
 
 def drop(
@@ -100,11 +98,4 @@ def drop(
     with cluster.running(address):
         count = within(timeout, partial(_messages(name, group, timeout).drop, id))
     print_result(as_json, count, island=name, group=group, dropped=count)
-    _check_found(id, count, group)
-
-
-def _check_found(id: int | None, count: int, group: str | None) -> None:
-    if id is not None and not count:
-        whose = "an object" if group is None else f"the actors {group!r}"
-        hint = ". For those to durable actors, pass --actors" if group is None else ""
-        raise CommandError(f"no dead message to {whose} has the id {id}{hint}", Exit.REFUSED)
+    check_message_found(id, count, group)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-import paxos_ray
 from paxos_ray.cli import cluster, folders
 from paxos_ray.cli.commands.actor_lookup import (
     Group,
@@ -22,6 +21,14 @@ from paxos_ray.cli.commands.actor_lookup import (
     find_method,
     parse_key,
     within,
+)
+from paxos_ray.cli.commands.interventions import (
+    MAY_MOVE,
+    may_move,
+    parse_signal_value,
+    retry_run,
+    send_signal,
+    state_text,
 )
 from paxos_ray.cli.commands.run_family import family_json, family_lines, family_of
 from paxos_ray.cli.commands.run_filters import (
@@ -76,14 +83,10 @@ from paxos_ray.cli.output.render import (
 from paxos_ray.cli.signals import until_pipe_closes
 
 if TYPE_CHECKING:
-    from paxos_ray import HostStatus, Run, RunStatus
+    from paxos_ray import HostStatus, Run
     from paxos_ray.island.bulk import Bulk, Listed
 
 _ANSWER_TIMEOUT_S = 30.0
-_MAY_MOVE = (
-    "{} may move from pinned code to the current code, or may move its children. That code then "
-    "gets the results that the old one has recorded. --keep-version prevents this."
-)
 _NOT_CANCELLED = "Calls and messages that wait for busy actors are no runs yet, and will go on."
 
 
@@ -252,22 +255,13 @@ def signal(
 
     Without a value, the run receives None. For True or False, write `true` or `false` with --exact.
     """
-    parsed = None if value is None else parse_argument(value, exact)
-    if not exact and (value or "").lower() == "false":  # a refusal must not act as an approval
-        raise typer.BadParameter(
-            f"the run would get the text {value!r}, which is true in Python. With --exact, write "
-            f"false for the boolean, or '\"{value}\"' for the text."
-        )
+    parsed = parse_signal_value(value, exact)
     with _found(name, group, actor, id, key_type, address, timeout) as run:
-        state = "deleted"
-        with suppress(paxos_ray.UnknownRun):  # a repeat with an idempotency key still succeeds
-            state = _state_text(run.status(timeout_s=timeout))
-        within(timeout, partial(run.signal, signal, parsed, idempotency_key=idempotency_key))
+        sent = within(timeout, partial(send_signal, run, signal, parsed, idempotency_key, timeout))
     if as_json:
         print_json({**_run_json(name, run), "signal": signal})
-    else:  # any name is accepted, since a signal may come early
-        kept = ", and gets the signal when it continues" if state == State.PAUSED else ""
-        say(f"Sent the signal {signal!r}. The run was {state}{kept}.")
+    else:
+        say(sent)
 
 
 def cancel(
@@ -379,24 +373,20 @@ def retry(
         def caution(bulk: Bulk, runs: list[Listed]) -> str:
             count = 0 if keep_version else bulk.count_movable(runs)
             subject = "1 run" if count == 1 else f"Each of {count:,} runs"
-            return _MAY_MOVE.format(subject) if count else ""
+            return MAY_MOVE.format(subject) if count else ""
 
         action = Action("retry", "retried", possible, change, caution=caution)
         change_all(action, Target(name, group, address, timeout), filters, key_type, yes, as_json)
         return
     with _found(name, group, *one, key_type, address, timeout) as run:
-        family = within(timeout, partial(family_of, run, is_whole=False))
-        if family.dependencies.may_move and not keep_version:
-            say(_MAY_MOVE.format("The run"))
-        retry = partial(
-            run.retry, from_step=from_step, new_keys=new_keys, keep_version=keep_version
-        )
-        version = within(timeout, retry)
+        if within(timeout, partial(may_move, run)) and not keep_version:
+            say(MAY_MOVE.format("The run"))
+        retry = partial(retry_run, run, from_step, new_keys, keep_version)
+        version, message = within(timeout, retry)
     if as_json:
         print_json({**_run_json(name, run), "version": version})
     else:
-        code = f", with version {version}" if version else ""
-        say(f"The run is being retried{code}. `paxos-ray runs follow` waits for its end.")
+        say(f"{message} `paxos-ray runs follow` waits for its end.")
 
 
 def restart_step(
@@ -423,7 +413,7 @@ def restart_step(
     with _found(name, group, actor, id, key_type, address, timeout) as run:
         folders.require_program(name, "restarting a step")
         if not run.restart_step(step, timeout_s=timeout):
-            state = _state_text(run.status(timeout_s=timeout))
+            state = state_text(run.status(timeout_s=timeout))
             raise CommandError(f"no step {step!r} is running: the run is {state}", Exit.REFUSED)
     if as_json:
         print_json({**_run_json(name, run), "step": step})
@@ -485,10 +475,6 @@ def _host_of(name: str, run: Run[Any], timeout: float) -> HostStatus | None:
     actors = find_actors(name, run.group, timeout)
     found = actors.inspect(run.key)
     return next((host for host in actors.status().hosts if found and host.id == found.host), None)
-
-
-def _state_text(status: RunStatus) -> str:
-    return f"waiting for {status.waits_for}" if status.waits_for else status.state
 
 
 def _run_json(name: str, run: Run[Any]) -> dict[str, Any]:
