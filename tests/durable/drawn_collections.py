@@ -24,6 +24,7 @@ from types import ModuleType
 
 import paxos_ray
 from paxos_ray import testing
+from tests.durable.small_pages import page_bytes_for, small_pages
 from tests.support.soon import SOON_S
 
 SOURCE = """
@@ -242,7 +243,7 @@ class Comparison:
 
 
 def check(seed, world=None, rounds=2):
-    with closing(world or InProcess(seed)) as chosen:
+    with small_pages(page_bytes_for(seed)), closing(world or InProcess(seed)) as chosen:
         Comparison(seed, chosen).run(rounds)
     del sys.modules["drawn_books"]
 

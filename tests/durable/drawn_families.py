@@ -39,6 +39,7 @@ from paxos_ray.testing.local import hosts
 from tests.durable.drawn_workflows import check_seeds, without_final_wait
 from tests.durable.family_jobs import DAY_S, GROUPS, HOUR_S, SIGNAL, Job, draw_job
 from tests.durable.family_ledger import FamilyLedger, ledgers
+from tests.durable.small_pages import page_bytes_for, small_pages
 
 ACTIONS = 14
 
@@ -433,7 +434,12 @@ def check(seed: int) -> None:
     random = Random(seed)
     name = f"drawn_family_{seed}"
     island = testing.island(reload=random.random() < 0.1, replay=False)
-    with island, warnings.catch_warnings(), pytest.MonkeyPatch.context() as patch:
+    with (
+        small_pages(page_bytes_for(seed)),
+        island,
+        warnings.catch_warnings(),
+        pytest.MonkeyPatch.context() as patch,
+    ):
         # Otherwise, polling whether the hosts are idle takes nearly half of the time.
         patch.setattr(hosts, "_SETTLE_INTERVAL_S", 0.002)
         patch.setattr(replica, "deepcopy", lambda answer: pickle.loads(pickle.dumps(answer)))

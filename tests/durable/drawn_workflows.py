@@ -30,6 +30,7 @@ from paxos_ray.retry import Deadline
 from tests.durable.drawn_methods import DAY_S, SIGNALS, DrawnMethod
 from tests.durable.drawn_progress import Progress, lose_commits
 from tests.durable.effect_ledger import Ledger, ledgers
+from tests.durable.small_pages import page_bytes_for, small_pages
 
 ACTIONS = 16
 AGREEMENT_TIMEOUT_S = 20.0
@@ -295,7 +296,7 @@ def check(seed: int) -> None:
     random = Random(seed)
     name = f"drawn_workflow_{seed}"
     island = testing.island(reload=random.random() < 0.2, replay=random.random() < 0.3)
-    with island, warnings.catch_warnings():
+    with small_pages(page_bytes_for(seed)), island, warnings.catch_warnings():
         warnings.simplefilter("ignore", testing.UnheardError)
         trial = Trial(name, random, island, is_pinned=seed % 3 == 2)
         ledgers[name] = trial.ledger

@@ -10,9 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from paxos_ray import StorageError
+from paxos_ray.embedding import ownership
 from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.ownership import Busy, Ownership, is_wanted, present_owner
 from paxos_ray.retry import Deadline
+from paxos_ray.storage.directory import LOCK
 from paxos_ray.storage.owner import OWNER
 from tests.support.soon import SOON_S, until
 
@@ -41,6 +43,30 @@ def test_a_program_that_has_waited_is_the_only_owner(tmp_path, deleted):
     with pytest.raises(StorageError, match="only one process"):
         Ownership(directory, Deadline(0))
     second.release()
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize(("file_name", "function"), [(OWNER, "_lock_whole"), (LOCK, "lock_from")])
+def test_a_lock_file_deleted_between_open_and_lock_is_reopened(
+    tmp_path, monkeypatch, file_name, function, is_replaced
+):
+    path = tmp_path / file_name
+    lock = getattr(ownership, function)
+
+    def delete_and_lock(*arguments):
+        monkeypatch.undo()
+        path.unlink()
+        if is_replaced:
+            path.touch()
+        lock(*arguments)
+
+    monkeypatch.setattr(ownership, function, delete_and_lock)
+    owner = Ownership(tmp_path, Deadline(SOON_S))
+    assert path.exists()
+    assert any(os.path.samestat(os.fstat(file), path.stat()) for file in owner._files)
+    with pytest.raises(StorageError, match="only one process can"):
+        Ownership(tmp_path, Deadline(0))
+    owner.release()
 
 
 def test_a_program_outwaits_a_visitor_and_comes_before_the_next(tmp_path):

@@ -22,6 +22,7 @@ from tests.durable import outside
 from tests.durable.checking.programs import no_effects
 from tests.durable.drawn_progress import lose_commits
 from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.durable.small_pages import small_pages
 from tests.support.soon import SOON_S, until
 
 SOURCE = """
@@ -296,6 +297,17 @@ def test_a_sleeping_run_is_replayed_once_and_without_effects(
     run.signal("go", "end")
     assert run.result(SOON_S) == "paid"
     assert "got paid" in caplog.messages  # the real replay logs as before
+
+
+def test_the_replay_reads_every_page_of_the_journal(island, release, copies):
+    stages = [letter * 1_000 for letter in "abcdef"]  # too large to be stored inline
+    order, _ = begin(release(), *stages)
+    assert order.now() == stages[-1]
+    island.kill_hosts()
+    island.advance(0)
+    with small_pages():
+        assert order.record()[1] == ["made", *stages]
+    assert copies == [False, True]
 
 
 def test_only_the_replay_is_muted(island, release, caplog, monkeypatch):
