@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from paxos_ray.machines.actors.methods import fetch_methods, run_methods
+from paxos_ray.machines.actors.schema import inline_parts
 
 _PAGE_BYTES_BY_SEED = (None, 1, None, 400)
 
@@ -21,6 +22,8 @@ def small_pages(page_bytes: int | None = 1) -> Iterator[None]:
         if page_bytes is not None:
             patch.setattr(fetch_methods, "LOAD_BYTES", page_bytes)
             patch.setattr(run_methods, "PAGE_BYTES", page_bytes)
+            # A short journal is normally stored in its run's record, and read in one piece.
+            patch.setattr(inline_parts, "MAX_JOURNAL_BYTES", page_bytes)
         yield
 
 
