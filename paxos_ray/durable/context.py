@@ -28,6 +28,11 @@ from paxos_ray.handles.sending import Call, Message, too_many_messages
 from paxos_ray.machines.actors.schema.cron_rows import scheduled_ms
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, SENT, SentRow
+from paxos_ray.machines.actors.schema.signal_rows import (
+    flooded_name,
+    signalled_run,
+    too_many_signals,
+)
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.classes.decorators import failure_handler, is_concurrent
 from paxos_ray.machines.errors import (
@@ -38,6 +43,7 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     UnknownMethod,
 )
+from paxos_ray.machines.operations import without_key
 from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.values.argument_kinds import PLAIN
@@ -312,9 +318,8 @@ class ActorContext(CallingContext):
     def _add_message(self, message: Message) -> None:
         self._check_message(message)
         with self._lock:
-            if not self._has_room_in(message.store, message.size):
-                self._full_store = message.store
-                raise too_many_messages(message.store)
+            if full := self._group.full():
+                self._check_capacity(message, full)
             self._count(message.size)
             self._sent_messages.append(Outgoing(message.operation, message.delay_ms, message.size))
 
@@ -353,6 +358,15 @@ class ActorContext(CallingContext):
             raise InvalidArgument(
                 f"the arguments of a message must together be {PLAIN.description}"
             )
+
+    def _check_capacity(self, message: Message, full: Mapping[str, int]) -> None:
+        if not self._has_room_in(message.store, message.size):
+            self._full_store = message.store
+            raise too_many_messages(message.store)
+        run = signalled_run(without_key(message.operation))
+        if run is not None and flooded_name(message.store, run) in full:
+            self._full_store = message.store
+            raise too_many_signals(run)
 
     def _has_room_in(self, store: str, size: int) -> bool:
         """A turn that handles a message may fill a store twice, or none could drain. It may always

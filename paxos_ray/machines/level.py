@@ -288,6 +288,8 @@ class Feature:
 
     FRAMED_BACKUPS: Final = 20
     """Backups and archives use format 3, which is compressed with zstd and can be encrypted."""
+    SIGNAL_BACKLOGS: Final = 20
+    """The signals for a queued or paused run can use only half of the free message capacity."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

@@ -103,8 +103,10 @@ class MessageRouter:
 
     def full(self) -> dict[str, int]:
         """See `IslandServices.full`."""
-        stores: dict[str, ObjectMessages | ActorStore] = {"": self.waiting, **self.stores}
-        full = {name: fullness for name, store in stores.items() if (fullness := store.fullness)}
+        fullness = self.waiting.fullness
+        full = {"": fullness} if fullness else {}
+        for store in self.stores.values():
+            full |= store.full()
         return {**full, OVER_QUOTA: 1} if self.quota.is_full else full
 
     def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool | None:

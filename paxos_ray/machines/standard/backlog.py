@@ -106,6 +106,10 @@ class Backlog:
         """How many times the messages fill their limit, rounded down."""
         return max(self._count // max_waiting, self._bytes // MAX_WAITING_BYTES)
 
+    def would_fill(self, max_waiting: int, count: int, size: int) -> bool:
+        """Whether `count` more messages with a total of `size` bytes would reach a limit."""
+        return self._count + count >= max_waiting or self._bytes + size >= MAX_WAITING_BYTES
+
     def check_room(self, max_waiting: int, whose: str) -> None:
         """Raise `TooManyMessages` if the limit is reached."""
         if self.fullness(max_waiting):

@@ -8,6 +8,7 @@ from paxos_ray.machines.actors.methods.kinship import Kinship
 from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent, id_of_delayed
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import KEYED_MARK, NO_TIMER, Delivery, checksum_of_id
+from paxos_ray.machines.actors.schema.signal_rows import flooded_name
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
@@ -78,10 +79,14 @@ class MessageMethods(Kinship):
             id = mail.id if mail else id_of_delayed(timer_id)
             self._link(context, parent, (key, id), timer_id)
 
-    @property
-    def fullness(self) -> int:
-        """See `Backlog.fullness`."""
-        return self._backlog.fullness(self._hosts.deployment["max_waiting"])
+    def full(self) -> dict[str, int]:
+        """This group's entries in `IslandServices.full`."""
+        if fullness := self._backlog.fullness(self._hosts.deployment["max_waiting"]):
+            return {self.name: fullness}
+        if not self._tables.signal_backlogs.content_bytes:  # cheaper than its length
+            return {}
+        flooded = self._mail.signal_backlogs.flooded_runs()
+        return {flooded_name(self.name, run): 1 for run in flooded}
 
     @query()
     def backlog(self) -> BacklogCounts:

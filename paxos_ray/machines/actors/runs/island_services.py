@@ -48,7 +48,8 @@ class IslandServices(Protocol):
         """Deliver a message after the present operation."""
 
     def full(self) -> dict[str, int]:
-        """The `fullness` of the stores that are full, by name; empty for `ObjectMessages`."""
+        """The `fullness` of the stores that are full, by name; empty for `ObjectMessages`.
+        Runs that reject signals appear under their `flooded_name`."""
 
     def stored_result(self, name: str, key: str) -> tuple[bytes, Any] | bool | None:
         """See `IdempotencyKeys.lookup`."""

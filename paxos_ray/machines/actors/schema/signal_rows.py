@@ -1,10 +1,12 @@
-"""The rows of `runs.signal_keys`, and how a signal is recognised."""
+"""The rows of `runs.signal_keys` and `turns.signal_backlogs`, and how a signal is recognized."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from paxos_ray.machines.actors.schema.holders import tag_of_run
 from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunKey
+from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.operations import Operation
 
 
@@ -23,6 +25,30 @@ class KeyList(NamedTuple):
     length: int
     oldest: str
     newest: str
+
+
+class SignalBacklog(NamedTuple):
+    """The number and total size of a run's waiting signals, from the message numbered
+    `first_message` on. `was_flooded` is as of the row's last change."""
+
+    first_message: int
+    signals: int = 0
+    size: int = 0
+    was_flooded: bool = False
+
+
+def flooded_name(group: str, run: RunKey) -> str:
+    """The key of a flooded run in `IslandServices.full`. No object can have this name."""
+    return f"{group}\0{tag_of_run(*run)}"
+
+
+def too_many_signals(run: RunKey) -> TooManyMessages:
+    """The error for a signal to a flooded run."""
+    _, run_id = run
+    return TooManyMessages(
+        f"the signal was not sent: the run {run_id!r} is queued or paused and has too many unread "
+        "signals. Send it again once the run is running"
+    )
 
 
 def signalled_run(operation: Operation) -> RunKey | None:

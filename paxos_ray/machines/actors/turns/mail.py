@@ -29,9 +29,11 @@ from paxos_ray.machines.actors.schema.rows import (
     Mail,
     TimerRow,
 )
+from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.cron_timers import CronTimers
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
+from paxos_ray.machines.actors.turns.signal_backlogs import SignalBacklogs
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, Backlog, DeadLetter
@@ -60,7 +62,7 @@ class ActorMail:
 
     __slots__ = (
         *("_backlog", "_cron", "_hosts", "_last_delayed", "_mail", "_tables", "_timers"),
-        "_wall_timers",
+        *("_wall_timers", "signal_backlogs"),
     )
 
     def __init__(self, tables: Tables, hosts: ActorHosts, backlog: Backlog) -> None:
@@ -72,6 +74,7 @@ class ActorMail:
         self._wall_timers = tables.wall_timers
         self._cron = CronTimers(tables)
         self._last_delayed = 0
+        self.signal_backlogs = SignalBacklogs(tables, hosts, backlog)
 
     # -- messages -----------------------------------------------------------------------------
 
@@ -103,7 +106,10 @@ class ActorMail:
     def add_for_run(self, context: Context, key: str, id: str, call: Delivery) -> int:
         """Add a message that has the id of a run."""
         self._backlog.add(call.size)
-        return self._append(context, key, call, id=id)
+        number = self._append(context, key, call, id=id)
+        if call.method == SIGNAL_RUN and context.level >= Feature.SIGNAL_BACKLOGS:
+            self.signal_backlogs.add((key, id), number, call.size)
+        return number
 
     def add_marked(self, context: Context, key: str, call: Delivery, mark: str) -> int:
         """Add a message without a delay, with this `mark` in its id."""
@@ -119,6 +125,8 @@ class ActorMail:
         mail = self._mail.pop((slot, number))
         assert mail is not None
         self._backlog.remove(mail.size)
+        if mail.method == SIGNAL_RUN:
+            self.signal_backlogs.remove((mail.key, mail.id), number, mail.size)
         return mail
 
     def revive(self, context: Context, letter: DeadLetter) -> None:
@@ -143,6 +151,8 @@ class ActorMail:
             self._backlog.bury(letter)
         else:
             self._backlog.remove(mail.size)
+        if mail.method == SIGNAL_RUN:
+            self.signal_backlogs.remove((mail.key, mail.id), attempt.number, mail.size)
         if mail.timer_id and (question := self._cron.finish(context, mail)) is not None:
             self._fire(context, (mail.key, mail.timer_id), question)
 
