@@ -205,6 +205,17 @@ class ActorMethod(ObjectMethod):
         only the time during which the island runs. If downtime has kept the old run from expiring,
         the start returns it and logs a warning.
 
+        With `options(if_open="join")`, the start returns the actor's open run of this method, if
+        there is one: the run that occupies the actor, or else the newest queued one. That run keeps
+        its id, arguments, parent, tenant, priority and tags. A run that is paused or being
+        cancelled is open, and a failed one is not. The default, `"queue"`, adds a run behind it.
+
+        A repeated join returns the same run as the first time, even after that run ended. This is
+        automatic in a step. Elsewhere, pass an `idempotency_key` or a `run_id`. An id that joined a
+        run is remembered while that run exists, for up to `keep_runs_s` after the join (at least a
+        day, at most a week). Joining raises `InvalidArgument` in a method of a durable actor,
+        including a workflow's, and `UpgradeNeeded` below feature level 20.
+
         With `options(in_parents_place=True)`, a workflow or its step starts a child that shares its
         place under `max_runs`: the child begins beyond that limit, unless the parent has ended by
         then. In another group, it shares the place of its nearest ancestor in that group, if there
@@ -238,10 +249,11 @@ class ActorMethod(ObjectMethod):
         if self._delay_ms:
             raise InvalidArgument("start takes no delay_ms: let the workflow sleep")
         options = self._options
-        if self._key is not None and (options.run_id is None or current_context.get() is not None):
+        is_repeatable = options.run_id is not None or options.joins
+        if self._key is not None and (not is_repeatable or current_context.get() is not None):
             raise InvalidArgument(
-                "start takes an idempotency_key only beside a run_id, and outside of methods and "
-                "steps: pass the key as run_id"
+                "start takes an idempotency_key only beside a run_id or if_open='join', and "
+                "outside of methods and steps: pass the key as run_id"
             )
         return RunStarter(
             self._client,

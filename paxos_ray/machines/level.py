@@ -288,6 +288,10 @@ class Feature:
 
     FRAMED_BACKUPS: Final = 20
     """Backups and archives use format 3, which is compressed with zstd and can be encrypted."""
+    JOINED_STARTS: Final = 20
+    """A start can return the open run of its method instead of creating one."""
+    MISSED_SCHEDULES: Final = 20
+    """A schedule has a policy for missed times, and follows a clock that is set far back."""
     SIGNAL_BACKLOGS: Final = 20
     """The signals for a queued or paused run can use only half of the free message capacity."""
 

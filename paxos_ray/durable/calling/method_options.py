@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, Literal, NamedTuple, Self
 
 from paxos_ray.durable.calling.shares import Owner
 from paxos_ray.handles.call_options import CallOptions
@@ -20,6 +20,8 @@ from paxos_ray.wire.errors import InvalidArgument
 
 MAX_ID_LENGTH: Final = 256
 
+IfOpen = Literal["queue", "join"]
+
 _START_ADVICE: Final = (
     "write options(…).start(…).result(), or start.remote(…) if it should not wait"
 )
@@ -29,6 +31,7 @@ class ActorOptions(CallOptions, total=False):
     """The keywords of `ActorMethod.options`, which explains them together with `start`."""
 
     run_id: str | None
+    if_open: IfOpen | None
     in_parents_place: bool | None
     tenant: str | None
     priority: int | None
@@ -49,6 +52,7 @@ class GivenOptions(NamedTuple):
     create: bool | None = None
     owner: Owner | None = None
     """The owner of the share of capacity that the calls take. Only the HTTP router sets this."""
+    joins: bool = False
 
     @property
     def is_unordered(self) -> bool:
@@ -61,6 +65,10 @@ class GivenOptions(NamedTuple):
         changed: dict[str, Any] = {}
         if (run_id := options.get("run_id")) is not None:
             changed["run_id"] = checked_id(run_id)
+        if (if_open := options.get("if_open")) is not None:
+            if if_open not in ("queue", "join"):
+                raise InvalidArgument(f"if_open must be 'queue' or 'join', not {if_open!r}")
+            changed["joins"] = if_open == "join"
         if (compare_by := options.get("compare_by")) is not None:
             changed["compare_by"] = text("compare_by", compare_by)
         if (create := options.get("create")) is not None:
@@ -78,6 +86,8 @@ class GivenOptions(NamedTuple):
         """Raises `InvalidArgument` if there is an option that a call or a message would ignore."""
         if self.run_id is not None:
             raise InvalidArgument(f"run_id is for start: {_START_ADVICE}")
+        if self.joins:
+            raise InvalidArgument(f"if_open is for start: {_START_ADVICE}")
         if self.in_parents_place:
             raise InvalidArgument("in_parents_place is for start: call start(…) on this method")
         if self.attributes is not None:

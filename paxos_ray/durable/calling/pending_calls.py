@@ -182,10 +182,14 @@ class PendingCalls:
 
     # -- the end of calls and messages --------------------------------------------------------
 
-    def _on_posted(self, call: Call, number: int, error: Exception | None) -> None:
+    def _on_posted(
+        self, call: Call, answer: int | tuple[int, str], error: Exception | None
+    ) -> None:
         if call not in self._posting:
             return  # `end` has failed it
         del self._posting[call]
+        # A start that may join also learns which run it got.
+        number, run_id = answer if isinstance(answer, tuple) else (answer, None)
         if error is None:  # the host admits later calls only when it has read this message
             stream = self._calls.stream_of(call.key)
             stream.last_message = max(stream.last_message, number)
@@ -193,7 +197,7 @@ class PendingCalls:
         if error is None:
             if not number and call.on_duplicate is not None:
                 call.on_duplicate()
-            call.response.set_result(None)
+            call.response.set_result(run_id)
         else:
             call.response.set_error(error)
 

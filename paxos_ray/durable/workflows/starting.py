@@ -17,7 +17,13 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import origin_of_task, task_origin
 from paxos_ray.client.tracing import API
 from paxos_ray.durable.calling.caller import ActorCaller
-from paxos_ray.durable.calling.context_base import CallingContext, current_parent, with_run_id
+from paxos_ray.durable.calling.context_base import (
+    CallingContext,
+    CallingStep,
+    calling_step,
+    current_parent,
+    with_run_id,
+)
 from paxos_ray.durable.calling.descriptions import about, about_query, ask_recipient, note_about
 from paxos_ray.durable.calling.large_values import (
     Loan,
@@ -39,6 +45,7 @@ from paxos_ray.handles.idempotency import IdempotencyKey, current_step
 from paxos_ray.handles.recipients import check_message, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.run_rows import QUEUED
 from paxos_ray.machines.classes.call_digest import call_digest
@@ -53,16 +60,17 @@ from paxos_ray.machines.errors import (
     UnknownRun,
     format_error,
 )
-from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import Operation, with_key
 from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import ProcessForked, TimedOut
+from paxos_ray.wire.errors import InvalidArgument, ProcessForked, TimedOut
 
 _START_BYTES: Final = 2_048  # counts for an unanswered start, besides its arguments and attributes
+_STEP_KEY_TTL_MS: Final = 86_400_000  # applies only where the step cannot retain its key
 _WARNING_INTERVAL_S: Final = 10.0
 _UNREAD_WARNING: Final = (
     "the start of %r has failed, and its response was not read: %s. Further errors of this type "
@@ -108,7 +116,10 @@ class StartResponse(Response[Run[Any]]):
         return error
 
     def set_result(self, value: object) -> None:
-        """For the client: the run has started. The result is its handle."""
+        """For the client: the run has started. The result is its handle. After a start that may
+        join, the `value` is the id of the run that the store chose."""
+        if type(value) is str:
+            self._run.id = value
         super().set_result(self._run)
 
 
@@ -141,8 +152,16 @@ class RunStarter(NamedTuple):
         client = self.client
         if self.options.in_parents_place:
             self._check_parent()
+        if self.options.joins:
+            await self._check_join(waiter)
         payload, digest = await self._pack(waiter, *await self._checked(waiter, args, kwargs))
-        id, holder = self._id_and_holder(args, kwargs)
+        key = self.idempotency_key
+        if self.options.joins and (step := calling_step()) is not None:
+            key = self._key_for_join(step, args, kwargs)
+            id = self.options.run_id or tag_of(key.key)
+            holder = step._holder_on(client.island)
+        else:
+            id, holder = self._id_and_holder(args, kwargs)
         if self.options.run_id is not None:
             await self._warn_of_own_id(waiter, id)
         if client.on_send is not None:
@@ -165,13 +184,14 @@ class RunStarter(NamedTuple):
             id,
             self.method,
             payload,
-            digest,
+            b"" if self.options.run_id is None else digest,
             is_committed,
             holder=holder,
             parent=None if parent is None else tuple(parent),
             in_parents_place=self.options.in_parents_place,
             attributes=self.options.attributes,
             large_value=None if loan is None else (loan.content.id, loan.content.reference),
+            joins=self.options.joins,
         )
         run: Run[Any] = Run(client, self.group, decode_key(self.key), id)
         attribute_bytes = memory_of(self.options.attributes) if self.options.attributes else 0
@@ -192,7 +212,7 @@ class RunStarter(NamedTuple):
                 self._sample_overdue(id)
             response.set_result(run)
             return response
-        await self._post(waiter, self._with_key(start, id, digest), response, loan)
+        await self._post(waiter, self._with_key(start, key, digest), response, loan)
         if sharing is not None:  # only a run that exists can keep values
             try:
                 await waiter.result(response, limit_s=None)
@@ -201,8 +221,31 @@ class RunStarter(NamedTuple):
                     raise
                 response.is_read = False
             else:
-                await waiter.write(sharing)
+                if run.id == id:  # a joined run does not get these arguments
+                    await waiter.write(sharing)
         return response
+
+    async def _check_join(self, waiter: Waiter) -> None:
+        if isinstance(sending_context(self.client), CallingContext):
+            raise InvalidArgument(
+                f"{self.handle!r} cannot use if_open='join' here: a start in a method is sent with "
+                "the method's commit, so it cannot wait to learn its run. Start it from a step, as "
+                "in `await step(method.options(if_open='join').start, …)`"
+            )
+        await waiter.require(Feature.JOINED_STARTS, self.patience_s)
+
+    def _key_for_join(
+        self, step: CallingStep, args: Fields, kwargs: dict[str, Any]
+    ) -> IdempotencyKey:
+        """The key that gives each attempt at a step the same run. A step's starts are repeatable
+        even if it has turned off the keys of its calls."""
+        call = with_run_id((self.handle, args, kwargs), self.options.run_id or "")
+        if (key := step._key_for_call(call)) is not None:
+            return key
+        holder = step._step_holder_on(self.client.island)
+        return IdempotencyKey(
+            with_holder(step._id_for_run(call, self.group), holder), _STEP_KEY_TTL_MS
+        )
 
     async def _warn_of_own_id(self, waiter: Waiter, id: str) -> None:
         """Warn if the caller works for the very run that it starts."""
@@ -217,12 +260,17 @@ class RunStarter(NamedTuple):
                 if status.state != QUEUED and not status.has_ended:
                     log_once(text)
 
-    def _with_key(self, start: Operation, id: str, digest: bytes) -> Operation:
+    def _with_key(self, start: Operation, key: IdempotencyKey | None, digest: bytes) -> Operation:
         """The start with its idempotency key, if it has one. Two starts are the same call if they
-        have the same `id`, and the same `digest` of their arguments."""
-        if self.idempotency_key is None:
+        have the same `run_id`, and the same `digest` of their arguments."""
+        if key is None:
             return start
-        own = self.idempotency_key.within(f"{len(self.key)}:{self.key}")  # as for calls
+        id = self.options.run_id
+        prefix = f"{len(self.key)}:{self.key}"  # as for calls
+        if self.options.joins:  # its stored result has another type, so it needs its own keys
+            own = key.within(f"{prefix}\0 join ")
+            return own.attach(start, ([], {}), (id, digest[-DIGEST_BYTES:]), {})
+        own = key.within(prefix)
         compared = call_digest("start", ([], {}), (id, digest[-DIGEST_BYTES:]), {})
         return with_key(start, own.key, own.ttl_ms, compared)
 
@@ -288,7 +336,7 @@ class RunStarter(NamedTuple):
     async def _pack(
         self, waiter: Waiter, args: Fields, kwargs: dict[str, Any]
     ) -> tuple[bytes, bytes]:
-        """The pickle of the arguments, and their digest if the run has a given id."""
+        """The pickle of the arguments, and their digest if the start has a given id or key."""
         client = self.client
         caller = self._caller
         if not isinstance(waiter, Blocking):
@@ -296,7 +344,7 @@ class RunStarter(NamedTuple):
         payload = pack_arguments(
             client, self.method, args, kwargs, caller.known_classes, may_be_large=True
         )
-        if self.options.run_id is None:
+        if self.options.run_id is None and self.idempotency_key is None:
             return payload, b""
         if self.options.compare_by is not None:
             return payload, call_digest(self.method, ([], {}), (self.options.compare_by,), {})
@@ -315,7 +363,7 @@ class RunStarter(NamedTuple):
         client = self.client
         context = current_context.get()
         if not isinstance(context, CallingContext):
-            if self.options.run_id is None and task_origin.get():
+            if self.options.run_id is None and self.idempotency_key is None and task_origin.get():
                 warn_of_repeat(client, f"{self.group}.{self.method}", option="run_id")
             return self.options.run_id or uuid4().hex, ""
         holder = context._holder_on(client.island)

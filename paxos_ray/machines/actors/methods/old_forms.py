@@ -164,7 +164,7 @@ class OldForms(
         digest: bytes,
         is_committed: bool,
         holder: str,
-    ) -> int:
+    ) -> int | tuple[int, str]:
         """`start_run` with a `holder`."""
         return self.start_run(
             context, key, id, method, payload, digest, is_committed, holder=holder

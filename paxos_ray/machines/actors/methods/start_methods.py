@@ -43,7 +43,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
-from paxos_ray.machines.standard.method_spec import change, since
+from paxos_ray.machines.standard.method_spec import change, fields_since, since
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,
@@ -67,6 +67,7 @@ class StartMethods(Kinship):
     __slots__ = ()
 
     @since(Feature.WORKFLOWS)
+    @fields_since(joins=Feature.JOINED_STARTS)
     @change(
         key=TEXT,
         id=TEXT,
@@ -79,6 +80,7 @@ class StartMethods(Kinship):
         in_parents_place=FLAG,
         attributes=GIVEN_ATTRIBUTES,
         large_value=_LARGE_VALUE,
+        joins=FLAG,
     )
     def start_run(
         self,
@@ -95,7 +97,8 @@ class StartMethods(Kinship):
         in_parents_place: bool = False,
         attributes: Fields | None = None,
         large_value: tuple[str, Any] | None = None,
-    ) -> int:
+        joins: bool = False,
+    ) -> int | tuple[int, str]:
         """Create the run `id` of the actor `key`, unless it exists. Returns the number of its
         message, or else 0.
 
@@ -106,9 +109,16 @@ class StartMethods(Kinship):
         - `attributes`: the plain `GivenAttributes` of a new run.
         - `large_value`: the digest and the reference of the arguments, if the payload is only
           their placeholder.
+        - `joins`: use the method's open run, if there is one. The result is then a pair of the
+          number and the id of the run, whether that was joined or created.
         """
         name = key, id
-        number = self._create_run(context, name, method, payload, digest, is_committed)
+        if joins and (joined := self._join(context, name, method, digest)) is not None:
+            name = joined  # from here on, this is a repetition of that run's own start
+            number = 0
+            large_value = None
+        else:
+            number = self._create_run(context, name, method, payload, digest, is_committed)
         if holder:
             self._hold_run(context, name, holder)
         if parent is not None and number:
@@ -121,7 +131,15 @@ class StartMethods(Kinship):
             self._keep_value(context, name, *large_value)
         if number and context.level >= Feature.EARLY_ACTIVATIONS:
             self._announce_new_actor(context, name, method, number)
-        return number
+        _, id = name
+        return (number, id) if joins else number
+
+    def _join(self, context: Context, name: RunKey, method: str, digest: bytes) -> RunKey | None:
+        """Return the run to join. A start whose id is taken is a repetition and joins nothing."""
+        if self._runs.get(*name) is not None or (self._runs.has_erased and self._is_erased(*name)):
+            return None
+        run = self._runs.join(context, name, method, digest)
+        return None if run is None else (run.key, run.id)
 
     def _create_run(
         self,
@@ -132,7 +150,7 @@ class StartMethods(Kinship):
         digest: bytes,
         is_committed: bool,
     ) -> int:
-        """Only this part of a start can raise, so a start that is refused changes nothing."""
+        """No later part of a start can raise, so a rejected start changes nothing."""
         key, id = name
         if (known := self._runs.get(key, id)) is not None:
             if not (is_committed or is_same_call(known.digest, digest)):

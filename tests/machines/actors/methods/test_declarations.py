@@ -70,6 +70,7 @@ def test_a_field_has_the_same_level_in_each_release():
         for name, spec in ActorStore.changes.items()
         if spec.fields
     }
+    assert levels["start_run"].pop("joins") == 20
     assert levels == {name: dict.fromkeys(fields.split(), 19) for name, fields in FIELDS.items()}
 
 

@@ -1,0 +1,95 @@
+"""Finds the run that a start with `if_open="join"` returns, from `Feature.JOINED_STARTS` on.
+
+An ordinary start is repeatable because its run has the start's id. A start that joins creates no
+run, so something else must remember its outcome. Steps and HTTP requests use an idempotency key. If
+the caller chose a run id, the store saves a *receipt* that maps this id to the joined run. Receipts
+are stored as the actor's idempotency keys, so they expire and are erased like any other key.
+"""
+
+from __future__ import annotations
+
+from sys import maxsize
+from typing import Final
+
+from paxos_ray.machines.actors.runs.base import RunsBase
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
+from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.retention_rows import KEEP_RUNS
+from paxos_ray.machines.actors.schema.run_rows import QUEUED, RunKey, RunRecord
+from paxos_ray.machines.actors.schema.search_rows import RunFilter
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased
+from paxos_ray.machines.operations import MAX_TTL_MS, is_same_call
+from paxos_ray.machines.standard.base import check_quota
+from paxos_ray.machines.standard.table import span
+
+MIN_RECEIPT_MS: Final = 86_400_000
+"""A receipt lasts for the group's `keep_runs_s`, within this bound and `MAX_TTL_MS`."""
+
+
+class RunJoins(RunsBase):
+    """A base of `ActorRuns`."""
+
+    __slots__ = ()
+
+    def join(self, context: Context, name: RunKey, method: str, digest: bytes) -> RunRecord | None:
+        """Return the run that replaces the new run `name`, or None if that must be created.
+
+        The `digest` is empty unless the caller chose the id. Changes nothing if it raises."""
+        key, _ = name
+        if digest and (earlier := self._joined_earlier(name, digest)) is not None:
+            return earlier
+        run = self._open_run(key, method)
+        if digest and run is not None:
+            self._save_receipt(context, name, digest, run)
+        return run
+
+    def _open_run(self, key: str, method: str) -> RunRecord | None:
+        """The method's run that occupies the actor, or else its newest queued run."""
+        active = self.get(key, self.active(key))
+        if active is not None and active.method == method:
+            return active
+        if not any(self._tables.mail_by_actor.items(*span(key))):
+            return None  # every queued run has a message
+        wanted = RunFilter(states=(QUEUED,), key=key, method=method)
+        before = maxsize
+        while before:
+            found, before = self.search.find(wanted, before, most=1)
+            if found:
+                return found[0]
+        return None
+
+    def _joined_earlier(self, name: RunKey, digest: bytes) -> RunRecord | None:
+        key, id = name
+        receipt = self.island.stored_result(self.group, _receipt_key(name))
+        if not isinstance(receipt, tuple):
+            return None
+        earlier_digest, number = receipt
+        if earlier_digest == RESULT_ERASED:
+            raise actor_erased()
+        joined = self._tables.runs_by_actor.get((key, int(number)))
+        if joined is None:
+            return None
+        if not is_same_call(earlier_digest, digest):
+            raise IdempotencyConflict(
+                f"the run id {id!r} was already used with another method or other arguments: "
+                "choose another id"
+            )
+        return self._runs[joined]
+
+    def _save_receipt(self, context: Context, name: RunKey, digest: bytes, run: RunRecord) -> None:
+        check_quota(context)
+        receipt_key = _receipt_key(name)
+        if self.island.stored_result(self.group, receipt_key) is False:
+            raise TooManyKeys(
+                "the island has no space for another idempotency key, which a join with a run_id "
+                "needs: omit the run_id, or try again later"
+            )
+        keep_ms = int(min(1000 * self._hosts.retention.keep_s(KEEP_RUNS), MAX_TTL_MS))
+        until = context.stamp + max(keep_ms, MIN_RECEIPT_MS)
+        self.island.store_result(self.group, receipt_key, until, digest, b"%d" % run.number)
+
+
+def _receipt_key(name: RunKey) -> str:
+    key, id = name
+    return f"{len(key)}:{key}\0 joined {tag_of(id)}"
