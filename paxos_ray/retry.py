@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections.abc import Coroutine
 from typing import Any, TypeVar
+
+from paxos_ray import real_time
 
 T = TypeVar("T")
 
@@ -51,12 +52,12 @@ class Deadline:
     __slots__ = ("at",)
 
     def __init__(self, limit_s: float | None) -> None:
-        self.at = math.inf if limit_s is None else time.monotonic() + limit_s
+        self.at = math.inf if limit_s is None else real_time.monotonic() + limit_s
 
     @property
     def expired(self) -> bool:
         """Whether the moment has come."""
-        return time.monotonic() >= self.at
+        return real_time.monotonic() >= self.at
 
     def postpone(self, seconds: float) -> None:
         """Move the moment, for work whose time is not to count."""
@@ -64,7 +65,7 @@ class Deadline:
 
     def left_s(self, at_least: float = 0.0, at_most: float = math.inf) -> float:
         """The seconds that are left, within these bounds."""
-        return min(max(self.at - time.monotonic(), at_least), at_most)
+        return min(max(self.at - real_time.monotonic(), at_least), at_most)
 
     def timeout_s(self) -> float | None:
         """The seconds that are left, as the timeout of a wait: None if there is no limit."""

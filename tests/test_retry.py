@@ -27,7 +27,7 @@ def test_a_delay_does_not_overflow_in_a_long_outage() -> None:
 
 def test_a_deadline_counts_down(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
-    monkeypatch.setattr("paxos_ray.retry.time", time_with(monotonic=lambda: now))
+    monkeypatch.setattr("paxos_ray.retry.real_time", time_with(monotonic=lambda: now))
     deadline = Deadline(5.0)
     now = 102.0
     assert (deadline.expired, deadline.left_s(), deadline.timeout_s()) == (False, 3.0, 3.0)

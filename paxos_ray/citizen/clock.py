@@ -9,6 +9,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 
+from paxos_ray import real_time
 from paxos_ray.core import Legislator
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
 
@@ -101,7 +102,7 @@ def _beat(reference: weakref.ref[TimeoutClock]) -> None:
 
 
 def _ms() -> int:
-    return time.monotonic_ns() // 1_000_000
+    return int(real_time.monotonic() * 1000)
 
 
 class WallClock:

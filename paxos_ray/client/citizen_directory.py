@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
+from paxos_ray import real_time
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import Link, ProcessLost, RemoteProcess
 from paxos_ray.client.response import Response
@@ -93,7 +93,7 @@ class CitizenDirectory:
 
     def avoid(self, id: str, for_s: float) -> None:
         """Do not choose the citizen `id` for this time."""
-        self._avoided_until[id] = time.monotonic() + for_s
+        self._avoided_until[id] = real_time.monotonic() + for_s
 
     def stop_avoiding(self, id: str) -> None:
         """The citizen `id` may be chosen again."""
@@ -111,7 +111,7 @@ class CitizenDirectory:
     def avoided(self) -> Collection[str]:
         """The ids of the citizens that are avoided now."""
         if self._avoided_until:
-            now = time.monotonic()
+            now = real_time.monotonic()
             self._avoided_until = {id: at for id, at in self._avoided_until.items() if at > now}
         return self._avoided_until
 

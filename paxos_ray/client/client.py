@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Hashable
@@ -19,6 +18,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from paxos_ray import real_time
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
@@ -311,7 +311,7 @@ class Client:
     def fresh(self) -> bool:
         """Whether the coordinator answered so recently that no other island can have taken its name
         since."""
-        return self._closed is None and time.monotonic() - self.answered_at < _FRESH_S
+        return self._closed is None and real_time.monotonic() - self.answered_at < _FRESH_S
 
     @property
     def closed(self) -> bool:
@@ -518,7 +518,7 @@ class Client:
         used; the calls are then unchanged."""
         if self.level < OLDEST_SERVED and self._gate and not self._gate.admits(answer.level):
             raise TimedOut(f"island {self.island!r} has not raised its feature level yet")
-        self.answered_at = time.monotonic()
+        self.answered_at = real_time.monotonic()
         self.replica_reads.saw(answer.position)
         if answer.level > self.level:
             self.level = answer.level

@@ -15,6 +15,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.retry import Deadline
 
 T = TypeVar("T")
@@ -36,7 +37,7 @@ def start_loop(name: str) -> asyncio.AbstractEventLoop:
     try:  # as Ray does for its actors
         import uvloop
     except ImportError:
-        loop = asyncio.new_event_loop()
+        loop = real_time.unfreeze(asyncio.new_event_loop())
     else:
         loop = uvloop.new_event_loop()
     thread = threading.Thread(target=_run, args=(loop,), name=name, daemon=True)

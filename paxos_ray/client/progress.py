@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import sys
-import time
 from collections.abc import Callable, Iterator
 
+from paxos_ray import real_time
 from paxos_ray.machines.values.reprs import escaped
 
 LINE_INTERVAL_S = 2.0
@@ -36,10 +36,10 @@ class _ProgressLines:
     def __init__(self, task: str) -> None:
         self._task = task
         self._printed: str | None = None
-        self._due = time.monotonic()
+        self._due = real_time.monotonic()
 
     def report(self, text: str) -> None:
-        now = time.monotonic()
+        now = real_time.monotonic()
         if text == self._printed or now < self._due:
             return
         self._printed = text

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import logging
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.client.response import Response
 from paxos_ray.machines import Operation
 from paxos_ray.machines.operations import REGISTRY, unqualified, without_key
@@ -49,7 +49,7 @@ _next_check_at = 0.0
 def trace(island: str, operation: Operation, response: Response[Any]) -> Any:
     """Start a span that ends with the response, below the current span. Returns it, or None."""
     global _next_check_at
-    now = time.monotonic()
+    now = real_time.monotonic()
     if API not in sys.modules or now < _next_check_at:
         return None
     api = active_api()
@@ -91,8 +91,8 @@ def logging_errors() -> Iterator[None]:
     try:
         yield
     except Exception:
-        if time.monotonic() >= _next_warning_at:
-            _next_warning_at = time.monotonic() + _WARNING_INTERVAL_S
+        if real_time.monotonic() >= _next_warning_at:
+            _next_warning_at = real_time.monotonic() + _WARNING_INTERVAL_S
             log.warning("spans are lost: their sampler or a processor has failed", exc_info=True)
 
 

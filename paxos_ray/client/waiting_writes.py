@@ -9,13 +9,13 @@ cannot be applied before it any more, so it fails.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Hashable
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from paxos_ray import real_time
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
@@ -131,7 +131,7 @@ class WaitingWrites:
         queue.postponed += 1
         backoff = self._begin_waiting(target, queue)
         if write is queue.first:
-            queue.due = time.monotonic() + backoff.next_s()
+            queue.due = real_time.monotonic() + backoff.next_s()
 
     def _begin_waiting(self, target: Hashable, queue: _Queue) -> Backoff:
         if queue.backoff is None:
@@ -152,7 +152,7 @@ class WaitingWrites:
                 for write in given_up:
                     _remove(queue, write)
                 del self._queues[target]
-            elif time.monotonic() >= queue.due and not self._is_full():
+            elif real_time.monotonic() >= queue.due and not self._is_full():
                 _send_first(queue)
         for write in given_up:
             why = "the call was not applied: its step has ended or was cancelled on a full island"

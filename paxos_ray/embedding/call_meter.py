@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from itertools import count
 from math import inf
 from typing import Any
 
+from paxos_ray import real_time
 from paxos_ray.local.server import Done
 from paxos_ray.wire.messages import READ, WRITE
 
@@ -28,12 +28,12 @@ class CallMeter:
         """Note a call of this kind. Returns the function to call in place of its `done`."""
         number = next(self._numbers)
         if kind == WRITE:
-            self._open_writes[number] = time.monotonic()
+            self._open_writes[number] = real_time.monotonic()
 
         def on_answer(result: Any, error: Exception | None) -> None:
             self.answered[kind] += 1
             if kind == WRITE:
-                self._written_at = time.monotonic()
+                self._written_at = real_time.monotonic()
                 self.write_s.append(self._written_at - self._open_writes.pop(number))
             done(result, error)
 
@@ -47,4 +47,4 @@ class CallMeter:
     def stalled_s(self) -> float:
         """For how long writes have waited while none was answered."""
         since = self.take_waiting_since()
-        return 0.0 if since is None else time.monotonic() - max(since, self._written_at)
+        return 0.0 if since is None else real_time.monotonic() - max(since, self._written_at)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -12,6 +11,7 @@ from contextlib import ExitStack, closing
 from itertools import count
 from typing import Any, NamedTuple, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.core.government import Government
 from paxos_ray.local.server import Done, outcome_of, settle
@@ -213,8 +213,8 @@ class CitizenThread:
 
     def _turn(self, citizen: Citizen) -> float:
         """Give the citizen one turn. Returns the time until the next, unless a call comes."""
-        if citizen.persistence is not None and time.monotonic() >= self._check_file_at:
-            self._check_file_at = time.monotonic() + _FILE_CHECK_INTERVAL_S
+        if citizen.persistence is not None and real_time.monotonic() >= self._check_file_at:
+            self._check_file_at = real_time.monotonic() + _FILE_CHECK_INTERVAL_S
             citizen.persistence.check_ownership()
         calls = self._take_calls()
         self._open.update((call.relayed.number, call) for call in calls)
@@ -240,7 +240,7 @@ class CitizenThread:
 
     def _take_calls(self) -> list[_Call]:
         calls: list[_Call] = []
-        if self._refused and time.monotonic() >= self._retry_at:
+        if self._refused and real_time.monotonic() >= self._retry_at:
             calls, self._refused = self._refused, []
         while self._new and (call := _take(self._new)):
             if call.relayed.kind != messages.WRITE:
@@ -249,8 +249,8 @@ class CitizenThread:
                 self._without_room.append(call)
             else:  # a write must not pass an earlier one of its session
                 (self._refused if self._refused else calls).append(call)
-        if self._without_room and time.monotonic() >= self._give_back_at:
-            self._give_back_at = time.monotonic() + _FULL_DISK_WAIT_S
+        if self._without_room and real_time.monotonic() >= self._give_back_at:
+            self._give_back_at = real_time.monotonic() + _FULL_DISK_WAIT_S
             while self._without_room:
                 self._without_room.pop().done(None, Overloaded("the disk is full"))
         return calls
@@ -267,7 +267,7 @@ class CitizenThread:
     def _note_room(self, is_full: bool) -> None:
         self.is_disk_full = is_full
         if is_full:
-            self._give_back_at = time.monotonic() + _FULL_DISK_WAIT_S
+            self._give_back_at = real_time.monotonic() + _FULL_DISK_WAIT_S
         else:
             self._refused += self._without_room
             self._without_room = []
@@ -280,7 +280,7 @@ class CitizenThread:
             call.done(result.value, None)
         elif result.status != messages.REFUSED:
             self._refused.append(call)
-            self._retry_at = time.monotonic() + _RETRY_DELAY_S
+            self._retry_at = real_time.monotonic() + _RETRY_DELAY_S
         elif isinstance(result.value, Exception):
             call.done(None, result.value)
         else:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
@@ -18,6 +17,7 @@ from enum import Enum, auto
 from traceback import walk_stack
 from typing import Final
 
+from paxos_ray import real_time
 from paxos_ray.durable.code.group_variables import describe_missing
 from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
@@ -65,7 +65,7 @@ class Use(Enum):
 class GroupStarts:
     """The groups that may have hosts. For any thread."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, clock: Callable[[], float] = real_time.monotonic) -> None:
         self.started: set[str] = set()
         self._clock = clock
         self._lock = threading.Lock()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from paxos_ray import real_time
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.coordinator.maintenance.group_events import GroupEvents
 from paxos_ray.coordinator.maintenance.health_events import HealthEvents
@@ -42,7 +43,7 @@ class Maintenance:
         self._sweep_at = 0.0
         self._group_events: GroupEvents | None = None
         self._health_events = HealthEvents(island, self.events, self._hurry)
-        self._meter = QueueMeter(meter, time.monotonic())
+        self._meter = QueueMeter(meter, real_time.monotonic())
         self._seconds: list[Second] = []
         self._history = SampleHistory()
         self._is_hurried = True
@@ -71,7 +72,7 @@ class Maintenance:
 
     def end_second(self) -> None:
         """Measure the calls since the previous call of this method."""
-        self._seconds.append(self._meter.take(time.monotonic(), time.time()))
+        self._seconds.append(self._meter.take(real_time.monotonic(), time.time()))
 
     def check_groups(self, groups: dict[str, Summary]) -> None:
         """Record how the groups have changed."""
@@ -91,11 +92,11 @@ class Maintenance:
     def sweep_values(self) -> Lacking | None:
         """Delete unused large values, and return the lost ones; None if that is not due. Other
         threads may use this object meanwhile."""
-        if time.monotonic() < self._sweep_at:
+        if real_time.monotonic() < self._sweep_at:
             return None
         began = time.thread_time()
         _, contents, keys = self._values.report_lacking(MAX_NAMED + len(self.lost_values))
-        self._sweep_at = time.monotonic() + (time.thread_time() - began) / MAX_SWEEP_SHARE
+        self._sweep_at = real_time.monotonic() + (time.thread_time() - began) / MAX_SWEEP_SHARE
         return {Content(*content): each for content, each in zip(contents, keys, strict=True)}
 
     def on_report(self, report: IslandReport, lost: Lacking | None) -> None:

@@ -8,13 +8,13 @@ from __future__ import annotations
 import logging
 import os
 import threading
-import time
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, wait
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from paxos_ray import real_time
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Hosts
@@ -225,7 +225,7 @@ class Reporter:
         ids = [host.id for group in report.groups.values() for host in hosts_in(group) if host.node]
         pings = self._pings = {id: self._ping(self._hosts, id) for id in ids}
         wait([ping.activity for ping in pings.values()], limit_s)
-        now = time.monotonic()
+        now = real_time.monotonic()
         activity = {}
         silent = {}
         for id, ping in pings.items():
@@ -240,7 +240,7 @@ class Reporter:
     def _ping(self, hosts: LazyHosts, id: str) -> _Ping:
         ping = self._pings.get(id)
         if ping is None or ping.activity.done():
-            ping = _Ping(time.monotonic(), Future())
+            ping = _Ping(real_time.monotonic(), Future())
             done = partial(settle, ping.activity)
             shared_loop().call_soon_threadsafe(ReportActivity().send, partial(hosts.ask, id), done)
         return ping

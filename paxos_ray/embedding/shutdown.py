@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
@@ -106,7 +107,7 @@ class Shutdown:
         """Cut the grace period short, if it has started. Safe in a signal handler."""
         if (grace := self._grace) is not None:
             self._was_cut_short |= by_ctrl_c and not grace.expired
-            grace.at = time.monotonic()
+            grace.at = real_time.monotonic()
 
     def resume(self) -> None:
         """Return to normal operation, because the program survived."""

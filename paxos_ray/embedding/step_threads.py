@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
@@ -15,6 +14,7 @@ from weakref import WeakKeyDictionary
 
 from typing_extensions import override
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.core.position import Position
@@ -145,7 +145,7 @@ class _StepThread(LocalStepProcess):
             interval_s = min(self._processes.poll_s, _MAX_HOST_POLL_INTERVAL_S)
             with suppress(TimeoutError):
                 # All waits end together, so that the host's reads share a batch.
-                async with asyncio.timeout(interval_s - time.monotonic() % interval_s):
+                async with asyncio.timeout(interval_s - real_time.monotonic() % interval_s):
                     await end.wait()
         return "" if await self.exists() else "its thread has ended"
 

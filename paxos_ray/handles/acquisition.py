@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
@@ -246,7 +246,7 @@ def _final_status(
         return answer, RequestStatus("held", answer[2] if len(answer) > 2 else None)
     if answer[1] is None:
         return answer, WAITING
-    session, began, status = _session_of(spec.handle.client), time.monotonic(), WAITING
+    session, began, status = _session_of(spec.handle.client), real_time.monotonic(), WAITING
     epoch = _epoch_of(spec.handle.client)
     if (yield from has_time()):
         try:
@@ -254,7 +254,9 @@ def _final_status(
         except TimedOut as error:
             if isinstance(error, NoQuorum):
                 raise
-    is_certain = not spec.ends_with_session or time.monotonic() - began < SESSION_LEAST_MS / 1000
+    is_certain = (
+        not spec.ends_with_session or real_time.monotonic() - began < SESSION_LEAST_MS / 1000
+    )
     # A recovery may have lost the request, and given its number to another one.
     is_certain = is_certain and _epoch_of(spec.handle.client) == epoch
     if status is OBJECT_RETIRED or (status.state == "held" and is_certain and confirm is None):

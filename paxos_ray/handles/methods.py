@@ -8,13 +8,13 @@ a program's message, or `_message` for one that leaves with a method's commit.
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack
 
+from paxos_ray import real_time
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import weigh
@@ -390,17 +390,17 @@ class Method(Identified, Generic[T]):
             if task_origin.get():
                 self._refuse_own_actor()
             return self._remote(args, kwargs).result()
-        began = time.monotonic()
+        began = real_time.monotonic()
         try:
             operation = self._prepare(args, kwargs, limit_s)
         except ArgumentFailed as failed:
             raise failed.error from None
-        left_s = max(0.0, limit_s - (time.monotonic() - began))
+        left_s = max(0.0, limit_s - (real_time.monotonic() - began))
         patience_s = left_s if self.patience_s is None else min(left_s, self.patience_s)
         try:
             response = self._send(operation, patience_s)
         except Overloaded as error:
-            if time.monotonic() - began < limit_s:  # not refused for lack of time
+            if real_time.monotonic() - began < limit_s:  # not refused for lack of time
                 raise
             raise timed_out(f"the call was not made within {limit_s:g} s: {error}") from None
-        return response.result_within(limit_s, time.monotonic() - began)
+        return response.result_within(limit_s, real_time.monotonic() - began)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded
@@ -259,14 +259,14 @@ class LocalHosts(SharedEnvironment):
         if delay_s := self._restart_delay_s(name, version):
             await asyncio.sleep(delay_s)
         own = self._new_client()
-        began = time.monotonic()
+        began = real_time.monotonic()
         try:
             service = await self._load_service(own, name, id, deployment)
             self._loaded.add(id)
             self._services = {**self._services, id: service}  # other threads read it
             await service.run(Process(self._server.node, os.getpid()))
         except Exception:
-            self._note_failure(name, version, time.monotonic() - began)
+            self._note_failure(name, version, real_time.monotonic() - began)
             raise
         finally:
             disconnect(own)
@@ -278,7 +278,7 @@ class LocalHosts(SharedEnvironment):
         failures = self._failures.get(name)
         if failures is None or failures.version != version:
             return 0.0
-        return max(failures.retry_at - time.monotonic(), 0.0)
+        return max(failures.retry_at - real_time.monotonic(), 0.0)
 
     def _note_failure(self, name: str, version: int, lifetime_s: float) -> None:
         first_s, max_s = self.restart_delays_s
@@ -286,7 +286,7 @@ class LocalHosts(SharedEnvironment):
         delays = Backoff(first_s, max_s)
         if earlier is not None and earlier.version == version and lifetime_s < max_s:
             delays = earlier.delays
-        self._failures[name] = _Failures(version, delays, time.monotonic() + delays.next_s())
+        self._failures[name] = _Failures(version, delays, real_time.monotonic() + delays.next_s())
 
 
 def _is_changing(group: Summary) -> bool:

@@ -19,6 +19,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any
 
+from paxos_ray import real_time
 from paxos_ray.client import event_loop
 from paxos_ray.durable.data.protocol import Done
 from paxos_ray.durable.runtime import workers
@@ -115,6 +116,7 @@ class Lockstep:
     def _replace_scheduling(self) -> None:
         replacements: list[tuple[object, str, object]] = [
             (time, "monotonic", lambda: self._now_ns / 1e9),
+            (real_time, "monotonic", lambda: self._now_ns / 1e9),
             (time, "time", lambda: self._now_ns / 1e9),
             (time, "time_ns", lambda: self._now_ns),
             (time, "process_time", lambda: 0.0),

@@ -240,7 +240,7 @@ def test_a_shutdown_waits_for_the_final_state_while_it_is_being_written(
     hangs_at: int, ends_at: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     citizen, shown = SlowSaver(hangs_at), list[str]()
-    monkeypatch.setattr(retry, "time", time_with(monotonic=lambda: citizen.now))
+    monkeypatch.setattr(retry, "real_time", time_with(monotonic=lambda: citizen.now))
     is_saved = ending._FinalCheckpoint([citizen], retry.Deadline(30), shown.append).write()
     assert (is_saved, citizen.now) == (hangs_at == 100, ends_at)
     assert shown[-1].startswith(f"{hangs_at} MB")
@@ -259,7 +259,7 @@ def test_a_slow_final_flush_leaves_time_to_kill_the_citizens(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster, times = Cluster(monkeypatch), [0.0]
-    monkeypatch.setattr(retry, "time", time_with(monotonic=lambda: times[-1]))
+    monkeypatch.setattr(retry, "real_time", time_with(monotonic=lambda: times[-1]))
     kill_actors("rome", cluster.launch("first"), 1.0, lambda: times.append(20.0))
     assert cluster.of("first") == []
 

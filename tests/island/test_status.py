@@ -52,7 +52,7 @@ def island(coordinator: Coordinator, monkeypatch: pytest.MonkeyPatch) -> Island:
     monkeypatch.setattr(ray, "is_initialized", lambda: True)
     monkeypatch.setattr(module, "time", coordinator)
     monkeypatch.setattr(control, "time", coordinator)
-    monkeypatch.setattr("paxos_ray.retry.time", coordinator)
+    monkeypatch.setattr("paxos_ray.retry.real_time", coordinator)
     monkeypatch.setattr("paxos_ray.island.status.status_from_report", lambda _, survey: survey)
     client = SimpleNamespace(island="rome", coordinator=coordinator, check=lambda: None)
     return Island("rome", client)  # type: ignore[arg-type]

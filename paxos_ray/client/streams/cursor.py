@@ -7,11 +7,11 @@ that one does not answer or has trimmed the next items. The user's thread or cor
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.client.live_iterator import Notifier
 from paxos_ray.core.position import Position
 from paxos_ray.procession import EMPTY, END, Absent
@@ -186,7 +186,7 @@ class TrimSearch:
     def trimmed(self, id: str, earliest: Position) -> None:
         """The citizen `id` has trimmed the items, and can only continue from `earliest`."""
         if not self._earliest:
-            self._began = time.monotonic()
+            self._began = real_time.monotonic()
         self._earliest[id] = earliest
 
     def found(self) -> None:
@@ -202,4 +202,4 @@ class TrimSearch:
         long. `all_ids` is empty if the citizens cannot be listed now."""
         if all_ids and not self.candidates(all_ids):
             return True
-        return time.monotonic() - self._began > SEARCH_TIMEOUT_S
+        return real_time.monotonic() - self._began > SEARCH_TIMEOUT_S

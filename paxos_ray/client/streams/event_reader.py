@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 import uuid
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol
 
+from paxos_ray import real_time
 from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.interfaces import Link, ProcessEnded
@@ -148,9 +148,9 @@ class EventReader:
         else:
             if self._outdated and not self._finding:
                 self._find_citizens()
-            if self._not_before <= time.monotonic():
+            if self._not_before <= real_time.monotonic():
                 self._call_citizens()
-        pause_s = self._not_before - time.monotonic()
+        pause_s = self._not_before - real_time.monotonic()
         self._timer = self._loop.call_later(
             pause_s if pause_s > 0 else _CHECK_INTERVAL_S, self._dispatch
         )
@@ -195,16 +195,16 @@ class EventReader:
         if poll.short:
             wait_s = _SHORT_POLL_S
         arguments = self._id, seal([tuple(group.request()) for group in poll.groups]), wait_s
-        began, limit_s = time.monotonic(), wait_s + _ANSWER_TIMEOUT_S * self._patience.stretch
+        began, limit_s = real_time.monotonic(), wait_s + _ANSWER_TIMEOUT_S * self._patience.stretch
         try:
             result = await self._directory.result_of(id, "watch", *arguments, limit_s=limit_s)
-            now = time.monotonic()
+            now = real_time.monotonic()
             self._patience.succeeded(now - began - wait_s, now)
         except Exception as error:
             if isinstance(error, NotAdmitted):
                 raise
             if isinstance(error, TimeoutError):
-                self._patience.failed(time.monotonic())
+                self._patience.failed(real_time.monotonic())
             result = None
         is_current = self._polls.get(id) is poll  # else it was replaced or abandoned
         if is_current:
@@ -240,7 +240,7 @@ class EventReader:
         self._backoff.reset()
         if untrusted and not self._locating:
             self._locate(untrusted, EventBuffer.check)
-        upto, now = max(answer.upto for answer in found), time.monotonic()
+        upto, now = max(answer.upto for answer in found), real_time.monotonic()
         if self.prefers_leader and upto.government > self._government:
             self._outdated = True
         self._plan_return(id, now)
@@ -281,7 +281,7 @@ class EventReader:
             if isinstance(error, NotAdmitted):
                 raise
             if isinstance(error, TimeoutError):
-                self._patience.failed(time.monotonic())
+                self._patience.failed(real_time.monotonic())
         return None
 
     def _locate(
@@ -391,7 +391,7 @@ class EventReader:
 
     def _back_off(self) -> None:
         """Wait a little before the next call, longer each time until a citizen answers."""
-        self._not_before = time.monotonic() + self._backoff.next_s()
+        self._not_before = real_time.monotonic() + self._backoff.next_s()
 
 
 def _end(buffers: Sequence[EventBuffer], error: Exception) -> None:

@@ -13,11 +13,11 @@ unless the migrations had further effects: rule "one migrated copy".
 from __future__ import annotations
 
 import inspect
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
+from paxos_ray import real_time
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext, ActorGroup
 from paxos_ray.durable.data.deployment_fields import Deployed
@@ -198,7 +198,9 @@ class ActorMigration:
         migrated = self._try()
         if pending.comparisons_left > 0 and not query.is_cancelled:
             pending.comparisons_left -= 1
-            query.timed_from = time.monotonic()  # the comparison must not use up the query's time
+            query.timed_from = (
+                real_time.monotonic()
+            )  # the comparison must not use up the query's time
             second = self._try(is_second=True)
             token = current_collections.set(runner.states.new_collections())
             if second.differs_from(migrated, runner.code):

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from paxos_ray import real_time
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, moving_value
@@ -122,7 +122,7 @@ class CheckedReplay:
         """Replay a copy of the run, which has no effects. Each replay gets the whole time limit."""
         turn = self._turn
         first = self._loaded.execution
-        turn.timed_from = time.monotonic()
+        turn.timed_from = real_time.monotonic()
         copy = LoadedRun(runner, turn, self._history.entries[0])
         execution = copy.execution
         execution.attempts.level = first.attempts.level
@@ -135,5 +135,5 @@ class CheckedReplay:
                 Replay(execution, self._history).rehearse()
             finally:
                 execution.unwind()
-                turn.timed_from = time.monotonic()
+                turn.timed_from = real_time.monotonic()
         return execution

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from functools import lru_cache
 from math import inf
 from typing import Final, cast
 from weakref import WeakValueDictionary
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
@@ -40,7 +40,7 @@ class _Import(threading.Thread):
     def __init__(self, load: Callable[[], Runner]) -> None:
         super().__init__(name="paxos_ray import", daemon=True)
         self._load = load
-        self.began = time.monotonic()
+        self.began = real_time.monotonic()
         self.repeat_at = inf
         self.runner: Runner | None = None
         self.error = ""
@@ -88,7 +88,7 @@ class EarlierCode:
             if (runner := self._loaded.get(version)) is not None:
                 return runner
             job = self._imports.get(version)
-            if job is None or time.monotonic() >= job.repeat_at:
+            if job is None or real_time.monotonic() >= job.repeat_at:
                 earlier = self._read(version)
                 if source_of(earlier) is None:
                     return self._loaded.setdefault(version, self._load(version, earlier))
@@ -97,13 +97,13 @@ class EarlierCode:
         return self._await_import(version, job)
 
     def _await_import(self, version: int, job: _Import) -> Runner:
-        job.join(self._wait_s - (time.monotonic() - job.began))
+        job.join(self._wait_s - (real_time.monotonic() - job.began))
         subject = f"it waits for the import of version {version}"
         if job.is_alive():
             turn_imports.failure = f"{subject}, and then goes on by itself"
             raise ImportPending(turn_imports.failure)
         if job.runner is None:
-            job.repeat_at = min(job.repeat_at, time.monotonic() + FIRST_DELAY_S)
+            job.repeat_at = min(job.repeat_at, real_time.monotonic() + FIRST_DELAY_S)
             raise ImportPending(
                 f"{subject}, which has failed, and is tried again. {_ADVICE}; or give the hosts "
                 "what it needs. If a module cannot run twice in a process, deploy with "

@@ -7,12 +7,12 @@ it at intervals, as the next owner of its slot would. A message stays in its mai
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 from typing import Final
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.calling.port import ask_island
@@ -41,12 +41,12 @@ class ImportPending(Misfit):
 @contextmanager
 def untimed(turn: Turn) -> Iterator[None]:
     """The time within this `with` block does not count towards the time limit of a turn."""
-    used_s = time.monotonic() - turn.timed_from
+    used_s = real_time.monotonic() - turn.timed_from
     turn.timed_from = inf
     try:
         yield
     finally:
-        turn.timed_from = time.monotonic() - used_s
+        turn.timed_from = real_time.monotonic() - used_s
 
 
 class ImportWaits:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
 
+from paxos_ray import real_time
 from paxos_ray.client import tracing
 from paxos_ray.durable.calling import large_values
 from paxos_ray.durable.code.import_guard import ImportGuard, import_guard
@@ -206,4 +206,4 @@ def moving_value(turn: Turn) -> Iterator[None]:
     try:
         yield
     finally:
-        turn.timed_from = time.monotonic()
+        turn.timed_from = real_time.monotonic()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.durable import activity
 from paxos_ray.durable.calling.port import ask_island
@@ -36,7 +36,7 @@ class OwnLimits:
     def stall(self) -> str:
         """See `HostActivity`. A limit that is merely busy lets the queued step begin in time."""
         for (step, key), since in self._since.items():
-            if time.monotonic() - since >= activity.STALL_S and not step.is_over:
+            if real_time.monotonic() - since >= activity.STALL_S and not step.is_over:
                 return (
                     f"the step {step.method} of the run {step.run_id!r} of "
                     f"{decode_key(step.actor.key)!r} has a place under the limit "
@@ -68,4 +68,4 @@ class OwnLimits:
             keys = [turn.key for turn in turns if turn.group == self._group]
             query = query_of(self._group, Store.queued_actors, limit, keys)
             found += [(attempt, key) for key in await ask_island(self._client, query)]
-        self._since = {each: self._since.get(each, time.monotonic()) for each in found}
+        self._since = {each: self._since.get(each, real_time.monotonic()) for each in found}

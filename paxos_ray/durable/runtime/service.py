@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import pickle
 import threading
-import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
@@ -15,6 +14,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, set_outcome, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
@@ -165,7 +165,7 @@ class HostService:
                     guard.tick()
                 with self._lock:
                     self.host.turns.scheduler.note_blocked(self._is_blocked)
-                    self.host.tick(time.monotonic())
+                    self.host.tick(real_time.monotonic())
                     self._workers.wake()
                     self._look_for_circles()
                     turns = self.host.turns
@@ -175,7 +175,7 @@ class HostService:
                     due = self.host.rests_until()
                 hints.tick()
                 self._look_for_awaited_runs()
-                if due - time.monotonic() > TICK_S:
+                if due - real_time.monotonic() > TICK_S:
                     await self._rest_until(due)
                 else:
                     await asyncio.sleep(TICK_S)
@@ -215,7 +215,7 @@ class HostService:
 
         parsed = Request.parse(pickle.loads(request))
         with self._lock:
-            self.host.turns.now = time.monotonic()
+            self.host.turns.now = real_time.monotonic()
             self.host.receive(parsed, send)
         self._flush()
 
@@ -327,7 +327,7 @@ class HostService:
         guard = self._guard
         if guard is not None and turn in guard.released:
             return guard.released.pop(turn)
-        turn.timed_from = time.monotonic()  # the other turns of its batch do not count
+        turn.timed_from = real_time.monotonic()  # the other turns of its batch do not count
         turn_imports.failure = ""
         turn_imports.untimed = partial(untimed, turn)
         # The thread's own context would pass the variables of one actor on to the next.
@@ -396,7 +396,7 @@ class HostService:
         if self._has_joined:
             with self._lock:
                 self.host.store.level = self._client.level
-                self.host.flush(time.monotonic())
+                self.host.flush(real_time.monotonic())
                 self._workers.wake()
                 if self._rest is not None and self.host.rests_until() < self._rests_until:
                     self._end_rest()
@@ -405,7 +405,7 @@ class HostService:
         """Leave out the ticks until this time, or until there is work."""
         self._rests_until = due
         self._rest = self._loop.create_future()
-        timer = self._loop.call_later(due - time.monotonic() + _TIMER_SLACK_S, self._end_rest)
+        timer = self._loop.call_later(due - real_time.monotonic() + _TIMER_SLACK_S, self._end_rest)
         try:
             await self._rest
         finally:
@@ -426,7 +426,7 @@ class HostService:
             try:
                 while (change := await watch.anext()) is not None:
                     with self._lock:
-                        self.host.turns.now = time.monotonic()
+                        self.host.turns.now = real_time.monotonic()
                         self.host.on_event(change.event)
                     self._wake()
             except EventsGone:
@@ -461,7 +461,7 @@ class HostService:
 
     def _look_for_circles(self) -> None:
         """For each turn or run that calls wait for, note since when, and when to look next."""
-        now = time.monotonic()
+        now = real_time.monotonic()
         checks = {}
         for actor in {turn.actor for turn in self.host.turns.nested}:
             running = actor.run or actor.turn

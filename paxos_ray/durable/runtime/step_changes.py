@@ -4,7 +4,6 @@ still between two activations, so any change in that time is a step's."""
 from __future__ import annotations
 
 import sys
-import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
@@ -16,6 +15,7 @@ from typing import Any, Final
 
 from typing_extensions import override
 
+from paxos_ray import real_time
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turn_results import Outcome
 from paxos_ray.durable.runtime.activations import Activations
@@ -75,11 +75,11 @@ class WatchedActivations(Activations):
         return outcome
 
     def _read(self, turn: Turn, loaded: LoadedRun) -> Contents:
-        began = time.monotonic()
+        began = real_time.monotonic()
         contents = {}
         with suppress(Exception):  # a warning must not pause a run
             contents = shared_contents(loaded, loaded.runner.code.transients, with_closures=True)
-        if time.monotonic() - began > _SLOW_S:
+        if real_time.monotonic() - began > _SLOW_S:
             self._samples[turn.method] = _SAMPLES
         return contents
 

@@ -12,6 +12,7 @@ from contextvars import Context, ContextVar
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from paxos_ray import real_time
 from paxos_ray.durable.host.step_threads import MAX_STEP_THREADS
 from paxos_ray.durable.runtime.awaited_references import report_cancelled_waits
 from paxos_ray.durable.runtime.django_connections import LoopThreads
@@ -81,7 +82,7 @@ class _Threads(LoopThreads):
 def new_step_loop(has_own_thread: bool) -> asyncio.AbstractEventLoop:
     """A loop that is served by a new thread until it is stopped, or else by the caller."""
     # A loop for turns lacks the socket that signal handlers need.
-    loop = new_loop() if has_own_thread else asyncio.new_event_loop()
+    loop = new_loop() if has_own_thread else real_time.unfreeze(asyncio.new_event_loop())
     loop.set_default_executor(_Threads(loop))
     report_cancelled_waits(loop, _on_cancelled_wait)
     if has_own_thread:

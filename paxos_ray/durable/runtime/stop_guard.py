@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any, Final
 
+from paxos_ray import real_time
 from paxos_ray.durable.data.protocol import ActorName, Awaited
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
@@ -116,7 +117,7 @@ class StopGuard:
         is_message = turn.kind in _MESSAGES
         if not (is_message or (turn.is_call and not self._is_own_call(turn))):
             return outcome
-        if not self.stop.holds_failures and time.monotonic() - turn.began >= _BLOCKING_TURN_S:
+        if not self.stop.holds_failures and real_time.monotonic() - turn.began >= _BLOCKING_TURN_S:
             time.sleep(NOTICE_DELAY_S)
         if not self.stop.holds_failures or turn.is_cancelled:
             return outcome
@@ -148,7 +149,7 @@ class StopGuard:
         if stop.is_certain:
             return True
         actor = turn.actor
-        now = time.monotonic()
+        now = real_time.monotonic()
         with self._lock:
             held_s = now - self._calls_held_since.setdefault(actor.key, now)
             if actor.depth or any(map(self._is_own_call, actor.queue)):

@@ -13,6 +13,8 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+from paxos_ray import real_time
+
 _Loop: Any = asyncio.SelectorEventLoop
 
 
@@ -20,8 +22,8 @@ def new_loop() -> asyncio.AbstractEventLoop:
     """A loop for turns."""
     if sys.version_info < (3, 14):  # its subprocesses need the policy's child watcher
         if not isinstance(asyncio.get_event_loop_policy(), asyncio.DefaultEventLoopPolicy):
-            return asyncio.new_event_loop()
-    return _TurnLoop()
+            return real_time.unfreeze(asyncio.new_event_loop())
+    return real_time.unfreeze(_TurnLoop())
 
 
 def use_asyncios_loops() -> None:

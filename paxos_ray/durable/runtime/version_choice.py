@@ -14,10 +14,10 @@ first"). Otherwise a run that was to move stays with its code, and any other run
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from paxos_ray import real_time
 from paxos_ray.durable.data.protocol import NO_RESULT
 from paxos_ray.durable.host.failures import not_a_workflow, paused, with_misfit
 from paxos_ray.durable.host.slots import Turn
@@ -185,7 +185,7 @@ class VersionChoice:
         except BaseException as misfit:  # noqa: BLE001 - a replay can raise anything
             return RunUpdate(PAUSED, note_for(misfit))
         finally:
-            turn.timed_from = time.monotonic()  # the real replay gets its own time
+            turn.timed_from = real_time.monotonic()  # the real replay gets its own time
         return None if error is None else RunUpdate(FAILED, f"the code raises {note_for(error)}")
 
     def _replay_on_trial(

@@ -24,6 +24,7 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.durable.runtime.ray_parent import outlasting_ray
 
 T = TypeVar("T")
@@ -133,14 +134,14 @@ class Workers:
 
     def _watch(self) -> None:
         self._watching = True
-        since = time.monotonic()
+        since = real_time.monotonic()
         cpu_before_s = time.process_time()
         delay_s = COMPUTING_S / 4 if self._is_computing else WAITING_S
         asyncio.get_running_loop().call_later(delay_s, self._check, since, cpu_before_s)
 
     def _check(self, since: float, cpu_before_s: float) -> None:
         """Let other threads run the waiting turns if a lead is stuck in its turn."""
-        now = time.monotonic()
+        now = real_time.monotonic()
         with self._lock:
             self._watching = False
             cpu_s = time.process_time() - cpu_before_s
@@ -155,7 +156,7 @@ class Workers:
         self._changed()
 
     def _start_lead(self, lane: Lane[Any, Any]) -> None:
-        lane.lead_began = time.monotonic()
+        lane.lead_began = real_time.monotonic()
         # Steps leave turns a thread, since they may wait for turns while the system has no more.
         reserved = 0 if lane is self._turns or self._turns.threads else 1
         if len(self._idle) > reserved:
@@ -210,7 +211,7 @@ class Workers:
     def _begin(self, worker: _Worker, is_quick: bool) -> bool:
         """Begin the next turns or the next step for a thread. Returns whether it has any."""
         lane = worker.lane
-        now = lane.work.now = time.monotonic()  # a method may have held up the event loop
+        now = lane.work.now = real_time.monotonic()  # a method may have held up the event loop
         is_lead = lane.lead is None or lane.lead is worker
         if self._is_computing and not is_lead:
             return False  # a former lead goes on only while the process has time to spare
@@ -233,14 +234,14 @@ def _run_begun(worker: _Worker) -> float:
     last one."""
     lane = worker.lane
     time_s = 0.0
-    began = time.monotonic()
+    began = real_time.monotonic()
     while lane.begun and time_s < QUICK_S:
         try:
             turn = lane.begun.popleft()
         except IndexError:  # another thread has just taken the last one
             break
         outcome = lane.run(turn)
-        now = time.monotonic()
+        now = real_time.monotonic()
         time_s = now - began
         lane.ended.append((turn, outcome, time_s))
         began = now

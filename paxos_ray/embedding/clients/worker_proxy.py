@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from typing_extensions import override
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.outages import Outage, outages
 from paxos_ray.durable.calling.caller import ActorCaller
@@ -152,7 +153,7 @@ class WorkerProxy(OwnerProxy):
 
     @override
     async def _reconnect(self) -> Line:
-        began = time.monotonic()
+        began = real_time.monotonic()
         warning = Deadline(WARN_AFTER_S)
         try:
             while self._error is None:
@@ -164,7 +165,9 @@ class WorkerProxy(OwnerProxy):
                 if isinstance(outcome, Line):
                     self._unannounced.extend(self._groups.difference(self._unannounced.copy()))
                     return outcome
-                is_overdue = time.monotonic() - began >= outage_timeouts_s.get(self._target, inf)
+                is_overdue = real_time.monotonic() - began >= outage_timeouts_s.get(
+                    self._target, inf
+                )
                 outages[self] = Outage(self.name, outcome, is_overdue)
                 if warning.expired:
                     log.warning("%s", outcome)

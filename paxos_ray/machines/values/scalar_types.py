@@ -14,10 +14,22 @@ from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from typing import Any, NamedTuple
 from uuid import UUID
 
+
+def _standard_base(cls: type) -> Any:
+    return next(base for base in cls.__mro__ if base.__module__ == "datetime")
+
+
+class _Real:
+    """The standard classes. freezegun replaces them with subclasses in every module's globals."""
+
+    Date: type[date] = _standard_base(date)
+    Datetime: type[datetime] = _standard_base(datetime)
+
+
 ATOMS = frozenset((bool, int, float, str, bytes, type(None)))
 """The types of all other plain values that have no parts."""
 
-EXTENDED = frozenset((date, time, datetime, timedelta, Decimal, UUID))
+EXTENDED = frozenset((_Real.Date, time, _Real.Datetime, timedelta, Decimal, UUID))
 """The extended types. Instances of subclasses are converted first, see `normalized`."""
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -48,10 +60,11 @@ def normalized(value: Any) -> Any:
     be lost."""
     if isinstance(value, datetime):
         local = value.replace(tzinfo=None)
-        result = datetime(*_date_fields(value), *_time_fields(value), tzinfo=_fixed_zone(value))
+        zone = _fixed_zone(value)
+        result = _Real.Datetime(*_date_fields(value), *_time_fields(value), tzinfo=zone)
         return _check_precision(local, result.replace(tzinfo=None), result)
     if isinstance(value, date):
-        return date(*_date_fields(value))
+        return _Real.Date(*_date_fields(value))
     if isinstance(value, time):
         return time(*_time_fields(value), tzinfo=_fixed_zone(value))
     if isinstance(value, timedelta):
@@ -67,7 +80,7 @@ def normalized(value: Any) -> Any:
 def is_normalized(value: Any) -> bool:
     """Whether an instance of an extended type can be stored as it is."""
     kind = type(value)
-    if kind is datetime or kind is time:
+    if kind is _Real.Datetime or kind is time:
         return value.tzinfo is None or type(value.tzinfo) is timezone
     if kind is Decimal:
         return not value.is_snan()
@@ -157,9 +170,11 @@ def _decimal_equal_text(value: Decimal) -> str:
 
 
 _FORMS = {
-    date: TextForm("date", date.isoformat, date.fromisoformat, date.isoformat),
+    _Real.Date: TextForm("date", date.isoformat, _Real.Date.fromisoformat, date.isoformat),
     time: TextForm("time", time.isoformat, time.fromisoformat, _instant_text),
-    datetime: TextForm("datetime", datetime.isoformat, datetime.fromisoformat, _instant_text),
+    _Real.Datetime: TextForm(
+        "datetime", datetime.isoformat, _Real.Datetime.fromisoformat, _instant_text
+    ),
     timedelta: TextForm("timedelta", _timedelta_text, _read_timedelta, _timedelta_text),
     Decimal: TextForm("decimal", _DECIMAL_CONTEXT.to_sci_string, Decimal, _decimal_equal_text),
     UUID: TextForm("uuid", str, UUID, str),

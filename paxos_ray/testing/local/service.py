@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import ceil, inf
 
 from typing_extensions import override
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import ActorName
@@ -125,7 +125,7 @@ class LocalService(HostService):
                     attempt.began = -inf
                 else:
                     attempt.last_progress = -inf
-            steps.tick(time.monotonic())
+            steps.tick(real_time.monotonic())
             self._wake()
 
     @override
