@@ -76,13 +76,18 @@ def new_backup_url(url: str, island: str) -> str:
     Raises `InvalidArgument` if the file would be in a temporary directory of Ray; `StorageError` if
     the path exists and is not a regular file."""
     check_lasting(url, "the backup")
-    if url.endswith("/") or (not is_url(url) and os.path.isdir(url)):
+    if is_backup_folder(url):
         time = datetime.now(UTC).strftime("%Y%m%dT%H%M%S%fZ")
         return f"{url.rstrip('/')}/{quote(island, safe=' ')}-{time}{SUFFIX}"
     if is_url(url):
         return url
     _check_regular(url)
     return _resolve_link(url)
+
+
+def is_backup_folder(url: str) -> bool:
+    """Whether a backup to this target gets a generated name."""
+    return url.endswith("/") or (not is_url(url) and os.path.isdir(url))
 
 
 def _resolve_link(path: str) -> str:

@@ -13,7 +13,6 @@ import paxos_ray
 from paxos_ray import InvalidArgument, StorageError, ValuesMissing, verify
 from paxos_ray.cli import main
 from paxos_ray.storage.backups.encryption import parse_recipients
-from paxos_ray.storage.backups.value_files import write_naming_key
 from paxos_ray.storage.locations import write_bytes
 from tests.released.framed import BACKUPS
 from tests.support.backup_files import new_key
@@ -164,17 +163,3 @@ def test_a_failed_encrypted_backup_leaves_no_values(embed, tmp_path, monkeypatch
     with pytest.raises(KeyboardInterrupt):
         island.backup(tmp_path / "backup")
     assert set((tmp_path / "backup.values").iterdir()) == before
-
-
-def test_an_overtaken_encrypted_backup_does_not_report_success(embed, tmp_path, monkeypatch):
-    def overtake(*arguments):
-        write_naming_key(*arguments)
-        monkeypatch.undo()
-        island.backup(url)
-
-    url = f"memory:/{tmp_path}/backup"
-    island = embed(encrypt_to=KEY.public)
-    island.large_map("files").put("a", b"content")
-    monkeypatch.setattr("paxos_ray.island.backups.large_values.write_naming_key", overtake)
-    with pytest.raises(StorageError, match="another backup"):
-        island.backup(url)

@@ -28,10 +28,9 @@ from paxos_ray.handles.large_map import referenced_values
 from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.encryption import NO_KEYS, Encryption, PrivateKeys
+from paxos_ray.storage.backups.replacement import CLEANUP_TIMEOUT_S
 from paxos_ray.storage.backups.value_files import (
-    FILE_NAME,
     ValueIndex,
-    key_file_of,
     read_value,
     write_naming_key,
     writing_value,
@@ -51,7 +50,6 @@ PROLONG_INTERVAL_S = 10.0
 """How often a backup extends the life of values that no key refers to any more."""
 
 _TRANSFER_TIMEOUT_S = 600.0  # for one value
-_CLEANUP_TIMEOUT_S = 2.0
 _RETRY_DELAY_S = 0.2  # before citizens that did not answer are asked again
 
 
@@ -126,29 +124,16 @@ def save_values(
     return sorted(key for content in missing for key in values[content])
 
 
-def earlier_value_files(url: str) -> list[str]:
-    """The URLs of the value files of earlier backups to `url`. A backup writes its naming key last,
-    so encrypted values without one may belong to a backup in progress and are excluded."""
-    names = set(filter(FILE_NAME.fullmatch, names_in(url + FOLDER)))
-    return [url + FOLDER + name for name in sorted(names) if (key_file_of(name) or name) in names]
-
-
-def own_value_files(url: str, encryption: Encryption | None) -> set[str]:
-    """The URLs of the value files that only this encrypted backup uses."""
-    if encryption is None:
-        return set()
-    folder = url + FOLDER
-    return {folder + name for name in names_in(folder) if name.startswith(encryption.id)}
-
-
 @contextmanager
 def deleting_values_on_error(url: str, encryption: Encryption | None) -> Iterator[None]:
     """Delete the values of an encrypted backup that fails, since no later one can reuse them."""
     try:
         yield
     except BaseException:
-        with suppress(StorageError), store_timeout(_CLEANUP_TIMEOUT_S):
-            delete(sorted(own_value_files(url, encryption)))
+        if encryption is not None:
+            with suppress(StorageError), store_timeout(CLEANUP_TIMEOUT_S):
+                names = names_in(url + FOLDER)
+                delete([url + FOLDER + name for name in names if name.startswith(encryption.id)])
         raise
 
 

@@ -18,9 +18,8 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.handles.objects import list_objects
 from paxos_ray.island.backups.large_values import (
+    FOLDER,
     deleting_values_on_error,
-    earlier_value_files,
-    own_value_files,
     retained,
     save_values,
     warn_of_missing,
@@ -36,10 +35,11 @@ from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.backup_file import KIND, Backup, save
 from paxos_ray.storage.backups.encryption import Encryption, new_naming_key, parse_recipients
 from paxos_ray.storage.backups.frames import framing_at
+from paxos_ray.storage.backups.replacement import Replacement
 from paxos_ray.storage.copy_totals import WrongTotals
-from paxos_ray.storage.locations import delete, new_backup_url, url_of, writing
+from paxos_ray.storage.locations import is_backup_folder, new_backup_url, url_of, writing
 from paxos_ray.storage.paths import PathName
-from paxos_ray.wire.errors import StorageError, TimedOut
+from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.large_values import Content, split_key
 from paxos_ray.wire.urls import redact_url
@@ -54,8 +54,38 @@ def write_backup(
     progress: bool | None,
     encrypt_to: object = None,
 ) -> Backup:
-    """Do the work of `Island.backup`. If the donor fails, begin again with another citizen."""
-    name, url = client.island, new_backup_url(url_of(target), client.island)
+    """Implement `Island.backup`."""
+    name = client.island
+    location = url_of(target)
+    url = new_backup_url(location, name)
+    encryption = _encryption_for(client, encrypt_to, Deadline(timeout_s))
+    with Replacement(url + FOLDER, encryption, is_backup_folder(location)) as replacement:
+        backup, lost = _write_with_retries(
+            client, url, timeout_s, progress, encryption, replacement
+        )
+        replacement.delete_unused(has_lost_values=bool(lost))
+    title = f"A backup of {backup.size:,} bytes was written to {redact_url(url)}."
+    detail = f"It lacks {counted(len(lost), 'lost large value')}." if lost else ""
+    text = f"{title} {detail}".rstrip()
+    event = event_now("backup", "warning" if lost else "info", text, title=title, detail=detail)
+    tell_coordinator(Control(client), event)
+    if lost:
+        text = f"the backup {redact_url(url)} lacks large values that island {name!r} has lost"
+        warn_of_missing(text, lost, stacklevel=3)
+    return replace(backup, lost_values=tuple(map(split_key, lost)))
+
+
+def _write_with_retries(
+    client: Client,
+    url: str,
+    timeout_s: float,
+    progress: bool | None,
+    encryption: Encryption | None,
+    replacement: Replacement,
+) -> tuple[Backup, list[str]]:
+    """Put the backup in place, starting over with another citizen if the donor fails. Also returns
+    the keys whose values are lost."""
+    name = client.island
     deadline = Deadline(timeout_s)
     find_donor: Callable[[Client, Position, Deadline, dict[str, str]], Donor]
     failures: tuple[type[Exception], ...] = CallFailed, TimedOut
@@ -66,8 +96,6 @@ def write_backup(
 
         find_donor = donors.find_donor
         failures += donors.FAILURES
-    encryption = _encryption_for(client, encrypt_to, deadline)
-    replaced = [] if encryption is None else earlier_value_files(url)
     with (
         writing(url) as path,
         deleting_values_on_error(url, encryption),
@@ -87,10 +115,7 @@ def write_backup(
             list_objects(client)  # a read, after which `seen` is past all acknowledged writes
             donor = find_donor(client, client.seen or NOTHING, deadline, damaged)
             try:
-                backup, lost, has_values = _write_files(
-                    path, url, client, donor, on_progress, encryption
-                )
-                break
+                return _write_files(path, url, client, donor, on_progress, encryption, replacement)
             except WrongTotals as error:
                 damaged[donor.id] = f"the state file of {donor.id} is damaged: {error.why}"
                 log.warning(
@@ -102,24 +127,6 @@ def write_backup(
                 if deadline.expired:
                     reason = error if isinstance(error, TimedOut) else type(error).__name__
                     raise TimedOut(f"island {name!r} does not send its state ({reason})") from None
-    if has_values and encryption is not None and not own_value_files(url, encryption):
-        raise StorageError(
-            url,
-            "another backup to this file deleted its large values: back up again, one at a time",
-        )
-    try:
-        delete(replaced)
-    except StorageError as error:
-        log.warning("the backup is complete, but the previous one's large values remain: %s", error)
-    title = f"A backup of {backup.size:,} bytes was written to {redact_url(url)}."
-    detail = f"It lacks {counted(len(lost), 'lost large value')}." if lost else ""
-    text = f"{title} {detail}".rstrip()
-    event = event_now("backup", "warning" if lost else "info", text, title=title, detail=detail)
-    tell_coordinator(Control(client), event)
-    if lost:
-        text = f"the backup {redact_url(url)} lacks large values that island {name!r} has lost"
-        warn_of_missing(text, lost, stacklevel=3)
-    return replace(backup, lost_values=tuple(map(split_key, lost)))
 
 
 def _encryption_for(client: Client, encrypt_to: object, deadline: Deadline) -> Encryption | None:
@@ -140,9 +147,9 @@ def _write_files(
     donor: Donor,
     report: Callable[[str], None],
     encryption: Encryption | None,
-) -> tuple[Backup, list[str], bool]:
-    """Write the file and the large values. Also returns the keys whose values are lost, and
-    whether there are any large values."""
+    replacement: Replacement,
+) -> tuple[Backup, list[str]]:
+    """Write the file and the large values. Also returns the keys whose values are lost."""
 
     def report_bytes(size: int) -> None:
         report(f"{size / 1e6:,.0f} MB copied")
@@ -173,4 +180,7 @@ def _write_files(
         else:
             content = with_rows(chain([first_part], parts), snapshot, report)
             backup = save(path, url, origin, content, sign, donor.rows_until, framing, values.keys)
-        return backup, save_values(client, url, values, report, encryption), bool(values)
+        replacement.reserve(values, report)
+        lost = save_values(client, url, values, report, encryption)
+        replacement.check_lock()
+        return backup, lost

@@ -1,0 +1,122 @@
+"""Deletes the large values that a backup's folder no longer needs once its file is replaced.
+
+A backup holds the folder's lock from before it writes or reuses a value until it has deleted the
+unused ones. So it never deletes a value that an overlapping backup relies on."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import re
+from collections.abc import Callable, Collection
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Self
+
+from paxos_ray.storage.backups.encryption import Encryption
+from paxos_ray.storage.backups.folder_lock import FolderLock
+from paxos_ray.storage.backups.value_files import FILE_NAME, KEY_SUFFIX, key_file_of, value_name
+from paxos_ray.storage.locations import delete, names_in, store_timeout
+from paxos_ray.storage.paths import is_url
+from paxos_ray.wire.errors import StorageError
+from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.urls import redact_url
+
+log = logging.getLogger("paxos_ray")
+
+CLEANUP_TIMEOUT_S = 2.0
+"""How long a failed backup waits for the store while it cleans up."""
+
+_DRAFT_NAME = re.compile(rf"\.({FILE_NAME.pattern})\.\d+|\.paxos-ray-\d+-[0-9a-f]{{32}}")
+
+
+class Replacement:
+    """A context for one backup's use of the values `folder`. It does nothing for a backup that
+    `has_unique_name`. Methods raise `StorageError`."""
+
+    def __init__(self, folder: str, encryption: Encryption | None, has_unique_name: bool) -> None:
+        self._folder = folder
+        self._encryption = encryption
+        self._has_unique_name = has_unique_name
+        self._lock = FolderLock(folder)
+        self._is_locked = False
+        self._digests: set[str] = set()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: object, *_: object) -> None:
+        with store_timeout(CLEANUP_TIMEOUT_S) if error_type else nullcontext():
+            self._lock.release()
+
+    def reserve(self, values: Collection[Content], report: Callable[[str], None]) -> None:
+        """Lock the folder for a backup that needs these values. A retry may call this again."""
+        self._digests = {content.id for content in values}
+        if self._has_unique_name or self._is_locked:
+            return
+        earlier_names: set[str] = set()
+        try:
+            earlier_names = self._stored_names()
+            if values or earlier_names:
+                self._lock.acquire(report)
+                self._is_locked = True
+        except StorageError as error:
+            if values or error.errno == errno.ETIMEDOUT:
+                raise
+            # An account that may not list the folder cannot have stored values there.
+            if earlier_names or not isinstance(error.__context__, PermissionError):
+                self._warn(error.why)
+
+    def check_lock(self) -> None:
+        """Raise `StorageError` if another backup may have deleted this one's values."""
+        if self._is_locked and not self._lock.is_held():
+            raise StorageError(
+                self._folder,
+                "this backup stalled, and another backup to the same file took over its large "
+                "values. Back up again",
+            )
+
+    def delete_unused(self, has_lost_values: bool) -> None:
+        """Delete the values that the new file does not need. Call this once it is in place."""
+        if not self._is_locked:
+            return
+        needed = {value_name(digest, self._encryption) for digest in self._digests}
+        unused = self._stored_names() - needed - {key_file_of(name) for name in needed}
+        self.check_lock()  # after the listing, which then contains no later backup's files
+        if has_lost_values and (copies := set(filter(self._may_be_last_copy, unused))):
+            self._warn("they may include the last copy of a value that the island has lost")
+            unused -= copies
+        if unused and self._may_be_shared():
+            self._warn("other backups may use them through a symbolic link")
+            return
+        try:
+            delete([self._folder + name for name in sorted(unused)])
+        except StorageError as error:
+            self._warn(error.why)
+
+    def _stored_names(self) -> set[str]:
+        """The names of the values, naming keys, and drafts of killed backups."""
+        names = names_in(self._folder)
+        if not is_url(self._folder) and os.path.isdir(self._folder):
+            names += [path.name for path in Path(self._folder).glob(".*")]
+        return {name for name in names if FILE_NAME.fullmatch(name) or _DRAFT_NAME.fullmatch(name)}
+
+    def _may_be_last_copy(self, name: str) -> bool:
+        is_encrypted = key_file_of(name) is not None or name.endswith(KEY_SUFFIX)
+        return is_encrypted or name in self._digests
+
+    def _may_be_shared(self) -> bool:
+        """Whether the folder is a link, or a neighboring backup's folder links to it."""
+        if is_url(self._folder):
+            return False
+        folder = Path(self._folder)
+        links = filter(os.path.islink, [folder, *folder.parent.glob(f"*{folder.suffix}")])
+        # A link such as `latest.backup` is only another name for the same backup.
+        others = (link for link in links if not os.path.islink(link.with_suffix("")))
+        return os.path.realpath(folder) in map(os.path.realpath, others)
+
+    def _warn(self, reason: str) -> None:
+        log.warning(
+            "large values of earlier backups may remain in %s: %s", redact_url(self._folder), reason
+        )
