@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from contextlib import contextmanager
@@ -121,6 +122,38 @@ def test_a_restore_falls_back_to_an_older_state(embed, archive, monkeypatch, cap
     damage(*archive.glob("*/*.begin"))
     with pytest.raises(StorageError, match=r"truncated|damaged"):
         embed("without state", from_backup=archive)
+
+
+def test_a_damaged_first_state_falls_back_to_the_previous_span(embed, archive):
+    island = embed(archive=archive)
+    sell(island)
+    own = island._running.server.citizen.archiver
+    with own._write_lock:
+        old_span = own._span
+        top = own._top
+        own._write_state(begins_span=True)
+        # As when another citizen is still writing the previous span.
+        with own._lock:
+            entries = own._applied_log().since(top)
+        own._writer.append(entries, old_span, close=True)
+    sell(island)
+    island.shutdown()
+    _, second = sorted(archive.glob("*/*.begin"))
+    flip(second)
+    assert embed("copy", from_backup=archive).counter("sold").value() == 2
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
+def test_a_damaged_first_state_after_a_gap_suggests_an_earlier_moment(embed, archive):
+    for url in archive, None, archive:
+        island = embed(archive=url)
+        island.counter("sold").increment()
+        island.shutdown()
+    flip(max(archive.glob("*/*.begin")))
+    with pytest.raises(StorageError, match=r"damaged.*at='") as caught:
+        embed("copy", from_backup=archive)
+    at = re.search("at='(.*?)'", str(caught.value))[1]
+    assert embed("copy", from_backup=archive, at=at).counter("sold").value() == 1
 
 
 def test_a_slow_large_value_raises_an_alarm(embed, archive, monkeypatch):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -60,6 +61,7 @@ def test_using_an_outdated_folder_does_not_make_it_current(embed, archive, tmp_p
         embed(storage=tmp_path / "old", archive=archive)
     sell_and_stop(embed(archive=archive))
     assert embed("copy", from_backup=archive).counter("sold").value() == 101
+    assert "two histories" not in str(paxos_ray.verify(archive).problems)
 
 
 def test_a_restored_folder_does_not_take_the_archive_back(embed, archive, tmp_path):
@@ -285,15 +287,22 @@ def test_late_entries_of_a_cloned_server_do_not_hide_the_clone(embed, archive, t
     assert embed("copy", from_backup=archive).counter("sold").value() == 100
 
 
-def test_a_late_state_of_a_cloned_server_is_reported(embed, archive, tmp_path, monkeypatch):
+def test_a_late_state_does_not_hide_the_clone(embed, archive, tmp_path, monkeypatch):
     island = embed(archive=archive)
     run_clone(island, tmp_path)
     sell(island)
     monkeypatch.setattr(archiver, "STATES_PER_PERIOD", 10**9)
     until(lambda: list(archive.glob("*/*.state")))
     island.shutdown()
-    with pytest.raises(StorageError, match="another history"):
-        embed("copy", from_backup=archive)
+    assert embed("copy", from_backup=archive).counter("sold").value() == 100
+
+    (problem,) = paxos_ray.verify(archive).problems
+    at = re.search("two histories.*at='(.*?)'", problem)[1]
+    assert embed("old", from_backup=archive, at=at).counter("sold").value() == 2
+
+    next(archive.glob("*/*.begin")).unlink()
+    with pytest.raises(StorageError, match=r"another history.*without the other server's writes"):
+        embed("without a shared state", from_backup=archive)
 
 
 @pytest.mark.may_log("took over its archive")

@@ -297,5 +297,5 @@ def test_two_histories_in_one_span_are_refused(tmp_path: Path) -> None:
     url = str(tmp_path)
     own = begun(url)
     own.append([*entries(1, 10), entries(11, 11)[0]._replace(stamp=5)], "1")
-    with pytest.raises(StorageError, match=r"can be reached is 1/10.*another history"):
+    with pytest.raises(StorageError, match=r"another history.*at='1/10'"):
         restored(url)

@@ -27,6 +27,7 @@ from paxos_ray.storage.archives.search import (
     describe_early_end,
     entries_after,
     find_restore_point,
+    with_earlier_moment,
     with_older_state,
 )
 from paxos_ray.storage.archives.values import values_in
@@ -148,9 +149,12 @@ def _intact_state(
             try:
                 file = opened.enter_context(checked(path, file_url))
             except StorageError as error:
-                point = None if point is None else with_older_state(point)
                 if point is None or isinstance(error, KeyNeeded):
                     raise
+                older = with_older_state(point)
+                if older is None:
+                    raise with_earlier_moment(error, point) from None
+                point = older
                 log.warning("%s. Restoring from an older state and the log instead", error)
             else:
                 yield file, point

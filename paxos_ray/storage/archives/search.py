@@ -10,6 +10,7 @@ from typing import NamedTuple
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.recorded_failures import FailedCalls, FailuresByEntry
+from paxos_ray.storage.archives.clones import shared_states
 from paxos_ray.storage.archives.layout import (
     LOG,
     TIME_PRECISION,
@@ -35,7 +36,8 @@ class RestorePoint(NamedTuple):
 
     `stateless` are log files in the same folder, and `stateless_later` in later ones, that
     were begun before that moment, and whose span has no state. `span_files` are all files of the
-    state's span. `skipped` is a later, damaged state, which the log must at least reach."""
+    state's span, and `folder_files` all files of its folder. `skipped` is a later, damaged state,
+    which the log must at least reach."""
 
     url: str
     at: datetime | Position | None
@@ -45,6 +47,7 @@ class RestorePoint(NamedTuple):
     stateless: list[ArchiveFile]
     stateless_later: list[ArchiveFile]
     span_files: Sequence[ArchiveFile] = ()
+    folder_files: Sequence[ArchiveFile] = ()
     skipped: ArchiveFile | None = None
 
 
@@ -70,7 +73,9 @@ def find_restore_point(url: str, at: datetime | Position | None) -> RestorePoint
             if isinstance(at, datetime):
                 _check_no_gap(folder, [pair[0] for pair in listings], at)
             state, logs = candidates[-1]
-            return RestorePoint(url, at, state, logs, number, stateless, later, spans[state.span])
+            return RestorePoint(
+                url, at, state, logs, number, stateless, later, spans[state.span], listed
+            )
         later += stateless
     if earliest is None:
         raise StorageError(url, _describe_stateless(later[0]) if later else "there is no archive")
@@ -79,17 +84,37 @@ def find_restore_point(url: str, at: datetime | Position | None) -> RestorePoint
 
 
 def with_older_state(point: RestorePoint) -> RestorePoint | None:
-    """A way to this point's moment from the span's previous state; None if there is none."""
-    older = [file for file in states(point.span_files) if file.at < point.state.at]
-    if not older:
-        return None
+    """A way to this point's moment from the previous state, or None if there is none. The spans of
+    a folder share one history, so an earlier span's log may lead into this one."""
     skipped = point.skipped or point.state
-    logs = [
-        file
-        for file in logs_after(older[-1], point.span_files)
-        if _is_before(file, point.at) or file.position < skipped.position
-    ]
-    return point._replace(state=older[-1], logs=logs, skipped=skipped)
+    for listed in point.span_files, point.folder_files:
+        older = [
+            file
+            for file in shared_states(listed)
+            if file.at < point.state.at and file.position <= skipped.position
+        ]
+        if older:
+            logs = [
+                file
+                for file in logs_after(older[-1], listed)
+                if _is_before(file, point.at) or file.position < skipped.position
+            ]
+            return point._replace(state=older[-1], logs=logs, span_files=listed, skipped=skipped)
+    return None
+
+
+def with_earlier_moment(error: StorageError, point: RestorePoint) -> StorageError:
+    """Add the end of the previous span, if any, to the error of a state that has no fallback."""
+    ends = [span.until for folder in folders(point.url) for span in spans_in(folder)]
+    end = max((end for end in ends if end < point.state.at), default=None)
+    if end is None:
+        return error
+    at = end.isoformat()
+    return StorageError(
+        error.path,
+        f"{error.why}. No older state leads to this moment. To restore the end of the previous "
+        f"span and lose all later writes, pass at='{at}' (--at {at})",
+    )
 
 
 def describe_early_end(point: RestorePoint) -> str | None:
@@ -136,7 +161,7 @@ def _state_and_logs(
     """The last state of a span before that moment, and the log from there on; None if there is no
     such state."""
     before = [file for file in span_files if _is_before(file, at)]
-    earlier_states = states(before)
+    earlier_states = shared_states(before) or states(before)
     return (earlier_states[-1], logs_after(earlier_states[-1], before)) if earlier_states else None
 
 
@@ -196,16 +221,16 @@ def entries_after(
         limit = min(limit, forks.last_shared(file, log))
         for entry, failed in log.entries():
             if entry.previous < top < entry.position <= limit:
-                _check_reached(point, top, [f"{file.url} continues with another history"])
+                raise _two_histories(point, top, file)
             if entry.previous == top:
                 if entry.position > limit:
                     break  # another citizen may have written it earlier
                 if entry.stamp < stamp:  # log time never goes back
-                    _check_reached(point, top, [f"{file.url} continues with another history"])
+                    raise _two_histories(point, top, file)
                 top, stamp = entry.position, entry.stamp
                 yield entry, failed
     if point.skipped is not None and top < least:
-        lost.append((point.skipped, f"{point.skipped.url} is damaged"))
+        lost.insert(0, (point.skipped, f"{point.skipped.url} is damaged"))
     if isinstance(at, datetime) and at > dated_until + TIME_PRECISION and not lost:
         _check_dated(point, top, dated_until)
     if not isinstance(at, Position) or top < at:
@@ -240,6 +265,16 @@ class _Forks:
                 )
         shared = (before for before, after in self._jumps if before < log.last < after)
         return min(shared, default=log.last)
+
+
+def _two_histories(point: RestorePoint, top: Position, file: ArchiveFile) -> StorageError:
+    return StorageError(
+        point.url,
+        f"{file.url} continues with another history, because two servers ran from copies of the "
+        f"same files. Restoring with at='{top}' (--at {top}) returns one server's state, without "
+        "the other server's writes. If you have the right server's files, start from them with a "
+        "new archive instead",
+    )
 
 
 def _check_dated(point: RestorePoint, top: Position, dated_until: datetime) -> None:

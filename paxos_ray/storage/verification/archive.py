@@ -5,9 +5,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
+from itertools import chain
 from typing import NamedTuple
 
 from paxos_ray.core.position import Position
+from paxos_ray.storage.archives.clones import first_logs
 from paxos_ray.storage.archives.layout import (
     LOG,
     ArchivedSpan,
@@ -27,11 +29,13 @@ from paxos_ray.wire.errors import StorageError
 
 
 class _LogRange(NamedTuple):
-    """Intact entries that follow the position `after` and end with `last`, at the time `until`."""
+    """Intact entries that follow the position `after` and end with `last`, at the time `until`.
+    `launch` identifies the start of the island that wrote them."""
 
     after: Position
     last: Position
     until: datetime
+    launch: str
 
 
 def check_archive_files(url: str, checker: FileChecker) -> list[ArchivedSpan]:
@@ -77,6 +81,7 @@ class _FolderCheck:
                 if any(other.url == file.url for other in files(self._folder)):
                     raise
                 self._incomplete_spans.add(file.span)  # it expired
+        self._check_one_history(listed)
         with_states = by_span(listed)
         spans = [span for span_id in with_states for span in self._restorable(span_id)]
         self.unreachable_logs = [
@@ -97,7 +102,26 @@ class _FolderCheck:
             if not is_intact or not isinstance(log, LogFile):
                 self._incomplete_spans.add(file.span)
                 return
-            self._ranges.setdefault(file.span, []).append(_LogRange(file.position, *log.times[-1]))
+            log_range = _LogRange(file.position, *log.times[-1], file.launch)
+            self._ranges.setdefault(file.span, []).append(log_range)
+
+    def _check_one_history(self, listed: list[ArchiveFile]) -> None:
+        """Report a server that kept applying entries after a copy of its files was started. An
+        upload that merely arrived late contains only entries from before that start."""
+        ends: dict[str, _LogRange] = {}  # by launch
+        for log in sorted(chain.from_iterable(self._ranges.values()), key=lambda log: log.last):
+            ends[log.launch] = log
+        starts = first_logs(listed)
+        for end in ends.values():
+            later_starts = (start for start in starts if start.launch > end.launch)
+            if any(start.position < end.last and start.at < end.until for start in later_starts):
+                self._checker.add_problem(
+                    self._folder.url,
+                    "it contains two histories, because a server kept running after a copy of its "
+                    "files was started. A restore follows the copy. To see the original's writes, "
+                    f"restore with at='{end.last}' (--at {end.last}). Stop one server, and start "
+                    "the other with a new archive",
+                )
 
     def _restorable(self, span_id: str) -> Iterator[ArchivedSpan]:
         """Follow the log from each intact state that an earlier one does not lead to."""
