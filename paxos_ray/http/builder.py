@@ -70,14 +70,14 @@ class Builder:
             "Path", key=(KEY_TYPES[key_type], ...), run_id=(_NAME, None), part=(_NAME, None)
         )
 
-    def add_method(self, name: str, kind: str, signature: Signature) -> None:
-        """Add the routes of a method, a query or a workflow."""
+    def add_method(self, name: str, kind: str, signature: Signature, joins: bool) -> None:
+        """Add the routes of a method, a query or a workflow, whose starts may be `joins`."""
         remove_title(signature.arguments)
         body = self._body(signature.arguments, _REQUIRED if signature.needs_body else {})
         add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
         call = partial(Exchange.call, signature=signature)
         if kind == "workflow":
-            start = partial(Exchange.start, signature=signature)
+            start = partial(Exchange.start, signature=signature, joins=joins)
             add("start", start, body, status_code=202, response_model=Started)
         elif kind == "method":
             add("call", call, body, response_model=signature.returns)

@@ -36,7 +36,7 @@ _MAX_KEY_LENGTH: Final = 255
 
 
 class Started(BaseModel):
-    """A run that this request, or an earlier one with its Idempotency-Key, has started."""
+    """A run that this request, or an earlier one with its Idempotency-Key, started or joined."""
 
     id: str
     url: str = Field(description="The path of its status, as in the header Location.")
@@ -72,14 +72,16 @@ class Exchange(NamedTuple):
             signature.result_json(await within(self.runs.timeout_s, call()), self.runs.keys)
         )
 
-    async def start(self, signature: Signature) -> Response:
-        """Start a run."""
+    async def start(self, signature: Signature, joins: bool) -> Response:
+        """Start a run. With `joins`, return the workflow's open run instead, if there is one."""
         arguments = await self._arguments(signature)
         options = self._key_options()
+        if joins:
+            options["if_open"] = "join"
         method = await self._method(run_id=self._key(), tenant=self.tenant, **options)
 
         async def start() -> Any:
-            async with self._starting():
+            async with self._starting(joins):
                 return await method.start_async(**arguments)
 
         run = await within(self.runs.timeout_s, start())
@@ -147,11 +149,14 @@ class Exchange(NamedTuple):
         signature.check_url(self.request.query_params, await self.request.json())
         return signature.arguments_in(self.body, self.runs.keys)
 
-    def _starting(self) -> AbstractAsyncContextManager[None]:
+    def _starting(self, joins: bool) -> AbstractAsyncContextManager[None]:
         if self.tenant is None:
             return nullcontext()
         size = len(self.request.canonical)
-        return self.room.starting(self.group, self.tenant, size, self._actor_key(), self._key())
+        joined_method = self.action.name if joins else None
+        return self.room.starting(
+            self.group, self.tenant, size, self._actor_key(), self._key(), joined_method
+        )
 
     def _actor_key(self) -> str | int | UUID:
         key = self.action.key

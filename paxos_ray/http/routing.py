@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from os import PathLike
-from typing import Any
+from typing import Any, Literal
 from uuid import UUID
 
 from fastapi import APIRouter, params
@@ -27,6 +27,7 @@ def router(
     secret: str | bytes | None = None,
     methods: Iterable[str],
     signals: Mapping[str, Any] | None = None,
+    if_open: Mapping[str, Literal["queue", "join"]] | None = None,
     key_type: type[str | int | UUID] = str,
     dependencies: Sequence[params.Depends] = (),
     tenant: Callable[..., str | Awaitable[str]] | None = None,
@@ -48,6 +49,8 @@ def router(
       workflows are hidden, too.
     - `signals`: the type of each signal to serve, by its name; None if it has no value. A name may
       have one `*`, which stands for one or more characters.
+    - `if_open`: what a start does if its actor has an open run of that workflow, by workflow name.
+      With `"join"`, it returns that run. Defaults to `"queue"`, which adds another run.
     - `key_type`: the type of the actors' keys: `str`, `int` or `UUID`.
     - `dependencies`: FastAPI's dependencies for every route. Without any, everybody who reaches the
       server may do everything. They can depend on `action`.
@@ -126,6 +129,7 @@ def router(
     workflows = {name: each for name, each in signatures.items() if kinds[name] == "workflow"}
     if signals and not workflows:
         raise InvalidArgument("signals need a workflow among the methods")
+    joining = _joining_workflows(if_open or {}, workflows)
     served = {name: kinds[name] for name in signatures}
     find_group = _finder_of(group, island, storage, secret, served, timeout_s)
 
@@ -138,7 +142,7 @@ def router(
     runs = Runs(workflows, errors, timeout_s, show_progress)
     builder = Builder(api, find_group, runs, key_type, tenant)
     for name, signature in signatures.items():
-        builder.add_method(name, kinds[name], signature)
+        builder.add_method(name, kinds[name], signature, joins=name in joining)
     if workflows:
         builder.add_runs()
     # A name goes before a pattern that fits it, too.
@@ -146,6 +150,17 @@ def router(
         builder.add_signal(name, annotation)
     builder.add_unknown_names()
     return api
+
+
+def _joining_workflows(if_open: object, workflows: Mapping[str, Signature]) -> set[str]:
+    if not isinstance(if_open, Mapping):
+        raise InvalidArgument("if_open must be a dict by workflow name, such as {'sync': 'join'}")
+    for name, choice in if_open.items():
+        if name not in workflows:
+            raise InvalidArgument(f"if_open names {name!r}, which is not a workflow in methods")
+        if choice not in ("queue", "join"):
+            raise InvalidArgument(f"if_open[{name!r}] must be 'queue' or 'join', not {choice!r}")
+    return {name for name, choice in if_open.items() if choice == "join"}
 
 
 def _finder_of(

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
-from paxos_ray.machines.actors.schema.run_rows import QUEUED, RunsWithOutput
+from paxos_ray.machines.actors.schema.run_rows import BEGUN, QUEUED, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.errors import TooManyMessages, UnknownRun
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
@@ -51,14 +51,23 @@ class GroupRoom:
 
     @asynccontextmanager
     async def starting(
-        self, group: Actors[Any], tenant: str, size: int, key: ActorKey, run_id: str | None
+        self,
+        group: Actors[Any],
+        tenant: str,
+        size: int,
+        key: ActorKey,
+        run_id: str | None,
+        joined_method: str | None = None,
     ) -> AsyncIterator[None]:
-        """The context in which a run is started. Raises `TooManyMessages`."""
+        """The context in which a run is started. Joining an open run of `joined_method` needs no
+        capacity. Raises `TooManyMessages`."""
         if await self._is_scarce(group, size):
             ask = _reader_of(group)
-            queued = await _count_queued(ask, tenant)
+            queued = await _count(ask, RunFilter(states=(QUEUED,), tenant=tenant), MAX_QUEUED_RUNS)
             queued += sum(each.tenant == tenant for each in self._unanswered.copy().values())
-            if queued >= MAX_QUEUED_RUNS and not await _exists(ask, key, run_id):
+            if queued >= MAX_QUEUED_RUNS and not (
+                await _exists(ask, key, run_id) or await _has_open_run(ask, key, joined_method)
+            ):
                 raise TooManyMessages("room is scarce, and this tenant has queued runs")
         token = object()
         self._unanswered[token] = _Start(tenant, size)
@@ -95,16 +104,22 @@ def _reader_of(group: Actors[Any]) -> AsyncStoreReader:
     return Waiter(group._client).reader(group.name)  # noqa: SLF001
 
 
-async def _count_queued(ask: AsyncStoreReader, tenant: str) -> int:
-    """The number of a tenant's queued runs. It stops counting at `MAX_QUEUED_RUNS`."""
-    wanted = RunFilter(states=(QUEUED,), tenant=tenant).plain()
+async def _count(ask: AsyncStoreReader, wanted: RunFilter, most: int) -> int:
+    """The number of matching runs. It stops counting at `most`."""
     count = 0
     before = maxsize
-    while before and count < MAX_QUEUED_RUNS:
-        found = Found._make(await ask(Store.find_runs, wanted, before, MAX_QUEUED_RUNS, False))
+    while before and count < most:
+        found = Found._make(await ask(Store.find_runs, wanted.plain(), before, most, False))
         count += len(RunsWithOutput(*found.runs).records)
         before = found.before
     return count
+
+
+async def _has_open_run(ask: AsyncStoreReader, key: ActorKey, method: str | None) -> bool:
+    if method is None:
+        return False
+    wanted = RunFilter(states=(QUEUED, *BEGUN), key=encode_key(key), method=method)
+    return await _count(ask, wanted, most=1) > 0
 
 
 async def _exists(ask: AsyncStoreReader, key: ActorKey, run_id: str | None) -> bool:

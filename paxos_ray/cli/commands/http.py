@@ -60,6 +60,12 @@ def http(
             "MODULE:CLASS; by default any JSON.",
         ),
     ] = None,
+    join: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--join", metavar="NAME", help="A workflow whose starts return the actor's open run."
+        ),
+    ] = None,
     error: Annotated[
         list[str] | None,
         typer.Option(
@@ -112,7 +118,7 @@ def http(
     with `deploy`. Do not start a server with --storage while its island waits to be restored, since
     it would launch that island itself.
 
-    --method, --signal and --error can be repeated.
+    --method, --signal, --join and --error can be repeated.
 
     Any address but loopback needs a token of at least 16 bytes in the variable
     PAXOS_RAY_HTTP_TOKEN. If that is set, each request must have it as its bearer token.
@@ -131,7 +137,17 @@ def http(
     if folders.is_folder(address) and storage is not None:
         raise CommandError("a client starts no island: leave out --storage", Exit.USAGE)
     token = _take_token(listen)
-    api = _Api(group, cls, method, signal or [], error or [], key_type, token, show_progress)
+    api = _Api(
+        group,
+        cls,
+        method,
+        signal or [],
+        error or [],
+        key_type,
+        token,
+        show_progress,
+        tuple(join or ()),
+    )
     with _bind(listen, port) as listener:
         if folders.is_folder(address):
             _serve_as_client(name, api, address, listener)
@@ -158,6 +174,7 @@ class _Api(NamedTuple):
     key_type: KeyType
     token: bytes | None
     show_progress: bool
+    joins: tuple[str, ...] = ()
 
     def load(
         self, is_embedded: bool, folder: str | None = None, is_ray_client: bool = False
@@ -170,6 +187,8 @@ class _Api(NamedTuple):
         served = imported(self.cls)
         if missing := [each for each in self.methods if not hasattr(served, each)]:
             raise CommandError(f"{self.cls} has no method {missing[0]!r}", Exit.USAGE)
+        if unserved := [name for name in self.joins if name not in self.methods]:
+            raise CommandError(f"--join {unserved[0]} needs --method {unserved[0]}", Exit.USAGE)
         signals = dict(map(_parse_signal, self.signals))
         errors = dict(map(_parse_error, self.errors))
 
@@ -182,6 +201,7 @@ class _Api(NamedTuple):
                 secret=key,
                 methods=self.methods,
                 signals=signals,
+                if_open=dict.fromkeys(self.joins, "join"),
                 errors=errors,
                 key_type=_KEY_TYPES[self.key_type],
                 show_progress=self.show_progress,

@@ -126,6 +126,9 @@ def start(
         str | None,
         typer.Option("--id", metavar="ID", help="Its id. If that run exists, no other is started."),
     ] = None,
+    join: Annotated[
+        bool, typer.Option("--join", help="Use the actor's open run of this workflow, if any.")
+    ] = False,
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait for its end, and print its result instead.")
     ] = False,
@@ -142,7 +145,8 @@ def start(
     key = parse_key(actor, key_type)
     values = [parse_argument(argument, exact) for argument in arguments or ()]
     with cluster.running(address):
-        bound = find_method(name, group, key, method, timeout).options(run_id=id)
+        bound = find_method(name, group, key, method, timeout)
+        bound = bound.options(run_id=id, if_open="join" if join else "queue")
         if wait:
             folders.require_program(name, "--wait")
         run = within(timeout, partial(bound.start, *values))

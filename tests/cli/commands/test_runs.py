@@ -98,6 +98,11 @@ def test_a_run_is_started_signalled_followed_shown_and_deleted(
     assert (command("delete", "ann", "r").code, refunds.runs()) == (0, [])
 
 
+def test_a_start_can_join_the_open_run(command: Any) -> None:
+    start = "start", "ann", "request", 30, "--exact", "--join"
+    assert command(*start, "--id", "first")[:2] == command(*start)[:2] == (0, "first\n")
+
+
 def test_mistakes_have_their_exit_codes_and_change_nothing(refunds: Any, command: Any) -> None:
     run = reaches(refunds["ann"].request.options(run_id="r").start(1), "waiting")
     codes = {
