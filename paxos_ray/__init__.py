@@ -78,6 +78,7 @@ if TYPE_CHECKING:  # `lazy` imports each public name at its first use, so Ray on
     from paxos_ray.durable.typed_methods import typed_method as typed_method
     from paxos_ray.durable.workflow_contexts import RunContext as RunContext
     from paxos_ray.durable.workflow_contexts import StepContext as StepContext
+    from paxos_ray.durable.workflow_contexts.request import RunRequest as RunRequest
     from paxos_ray.durable.workflows.api import StepCaller as StepCaller
     from paxos_ray.durable.workflows.api import step as step
     from paxos_ray.durable.workflows.api import workflow as workflow

@@ -437,6 +437,9 @@ if TYPE_CHECKING:
         def receive_all(self, name: str) -> list[Any]:
             """In a workflow: take the signals of this name that have arrived, without waiting."""
 
+        async def request(self, name: str) -> Any:
+            """In a workflow: wait for a request from `Run.ask`, and return its `RunRequest`."""
+
         def continue_as_new(self, /, *args: Any, **kwargs: Any) -> NoReturn:
             """In a workflow: call the method again, with these arguments and an empty journal."""
 

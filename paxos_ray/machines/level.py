@@ -286,6 +286,8 @@ class Feature:
 
     # -- release 0.16 --------------------------------------------------------------------------
 
+    REPLIES: Final = 20
+    """A run accepts requests, which are signals with a reply."""
     FRAMED_BACKUPS: Final = 20
     """Backups and archives use format 3, which is compressed with zstd and can be encrypted."""
     JOINED_STARTS: Final = 20

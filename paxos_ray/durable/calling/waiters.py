@@ -51,10 +51,10 @@ class Waiter:
         """See `Client.read`."""
         return await self.client.read_async(query, limit_s)
 
-    async def write(self, operation: Change[T]) -> T:
+    async def write(self, operation: Change[T], timeout_s: Duration | None = TIMEOUT_S) -> T:
         """The result of a change. Raises `UpgradeNeeded` if the island lacks its feature level."""
         await self.require(level_of(operation))
-        return await self.result(await self._write(operation), limit_of(TIMEOUT_S))
+        return await self.result(await self._write(operation), limit_of(timeout_s))
 
     async def result(self, response: Response[T], limit_s: float | None) -> T:
         """See `Response.result`."""

@@ -8,6 +8,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from paxos_ray.durable.data.protocol import BARRIER, DELETE, Placeholder
+from paxos_ray.durable.workflows.request_names import (
+    user_name,
+)
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.answers import MailPage, TimerCall
 from paxos_ray.machines.actors.schema.keys import SLOTS
@@ -33,7 +36,7 @@ def stored_calls(ask: StoreReader) -> Iterator[StoredCall]:
         for call in calls:
             if call.method == SIGNAL_RUN:
                 name, payload = pickle.loads(call.payload)
-                yield call._replace(method="", payload=payload, signal=name)
+                yield call._replace(method="", payload=payload, signal=user_name(name))
             elif call.method == BARRIER:
                 kept = Placeholder.unpack(call.payload).call
                 if kept is not None and kept.method != DELETE:

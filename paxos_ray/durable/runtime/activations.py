@@ -54,7 +54,9 @@ from paxos_ray.durable.runtime.run_errors import (
     add_advice,
     cannot_go_on,
     continuation_of,
+    fail_read_requests,
     note_for,
+    reject_requests,
     unreadable_signals,
 )
 from paxos_ray.durable.runtime.run_traces import RunTrace
@@ -235,6 +237,7 @@ class Activations:
         if loaded.trace is not None and outcome.run:
             outcome = outcome._replace(run=loaded.trace.note(outcome.run))
         if unreadable and outcome.run:
+            unreadable = reject_requests(unreadable, effects)
             outcome = outcome._replace(run=outcome.run._replace(unreadable=unreadable))
         return self._with_unread(turn, execution, outcome) if execution.inbox.total else outcome
 
@@ -347,6 +350,8 @@ class Activations:
         unread = execution.inbox.count_unread()
         if outcome.run.state in (COMPLETED, CONTINUED):
             execution.inbox.warn_of_overlooked()
+        if outcome.run.state == CONTINUED and execution.inbox.unanswered:
+            fail_read_requests(turn.run_id, execution.inbox, outcome.run.effects)
         if unread and outcome.run.state in (COMPLETED, CANCELLED):
             names = [signal.name for signal in execution.inbox.unread()]
             self._runner.report_unread(turn.actor.key, turn.run_id, names)

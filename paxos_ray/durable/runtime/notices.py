@@ -16,6 +16,9 @@ from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.calling.waiters import awaiting
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.workflows.relatives import read_family
+from paxos_ray.durable.workflows.request_names import (
+    REQUEST_MARK,
+)
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.keys import decode_key
@@ -72,6 +75,10 @@ class Notices:
     def unread_signals(self, key: str, run_id: str, names: list[str]) -> None:
         """Report that a run has ended before it has taken these signals. Of many such runs, only a
         few are logged."""
+        # A request is not lost silently, since its caller gets an error.
+        names = [name for name in names if not name.startswith(REQUEST_MARK)]
+        if not names:
+            return
         listed = ", ".join(map(repr, islice(dict.fromkeys(names), 5)))
         self._log_few(
             "unread signals",

@@ -13,17 +13,23 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-from paxos_ray.durable.data.protocol import NO_RESULT
+from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.host.failures import paused
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
 from paxos_ray.durable.runtime.import_waits import ImportPending
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.workflows import journal
+from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution, Misfit
+from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import Entry
+from paxos_ray.durable.workflows.request_names import (
+    REQUEST_MARK,
+    request_id_in,
+)
 from paxos_ray.machines.actors.schema.run_rows import FAILED
-from paxos_ray.machines.errors import InvalidArguments, format_error
+from paxos_ray.machines.errors import InvalidArguments, WrongRunState, format_error
 
 _MAX_NOTE_LENGTH: Final = 8_192
 
@@ -88,17 +94,44 @@ def unreadable_signals(loaded: LoadedRun, messages: Sequence[Turn]) -> dict[Turn
     return errors
 
 
+def reject_requests(unreadable: dict[Turn, str], effects: Effects) -> dict[Turn, str]:
+    """Fail the requests among the `unreadable_signals`, and return the other signals. A request
+    needs no dead message, since its caller gets the error."""
+    signals = {}
+    for message, error in unreadable.items():
+        assert message.delivery.entry is not None
+        if request_id := request_id_in(message.delivery.entry.name):
+            why = error.removeprefix(f"{InvalidArguments.__name__}: ")
+            effects.add_reply(request_id, encode_error(InvalidArguments(why)))
+        else:
+            signals[message] = error
+    return signals
+
+
+def fail_read_requests(run_id: str, inbox: Inbox, effects: Effects) -> None:
+    """Fail the requests that a method read and did not answer before it continued as new."""
+    unread = {request_id_in(signal.name) for signal in inbox.unread()}
+    why = f"the run {run_id!r} read the request, but continued as new before it replied"
+    reply = encode_error(WrongRunState(why))
+    for request_id in inbox.unanswered:
+        if request_id not in unread:
+            effects.add_reply(request_id, reply)
+
+
 def _refusal(loaded: LoadedRun, signal: Entry) -> str:
     """Says why a run does not get a signal; empty if it does. Deploying new code may help an
     ordinary run to load a value, but not a pinned one, so there any error counts."""
+    is_request = signal.name.startswith(REQUEST_MARK)
+    kind = "request" if is_request else "signal"
     if not loaded.is_pinned:
         why = loaded.workflow.mismatch_in(signal)
-        return why and f"has not got this signal: {why}. Send it again with the present class"
+        return why and f"has not got this {kind}: {why}. Send it again with the present class"
     try:
         loaded.runner.code.strictly().arguments(signal.payload)
     except InvalidArguments as error:
+        repeat = "ask again" if is_request else "revive this message"
         return (
-            f"is pinned to version {loaded.runner.version}, and has not got this signal: {error}. "
-            "Send a value that its code knows, or move the run and revive this message"
+            f"is pinned to version {loaded.runner.version}, and has not got this {kind}: {error}. "
+            f"Send a value that its code knows, or move the run and {repeat}"
         )
     return ""

@@ -27,6 +27,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from subprocess import CalledProcessError
+from types import MethodType
 from typing import Any, Final, cast
 
 from paxos_ray.client.client import Client
@@ -301,6 +302,8 @@ class StepRunner:
 def _call(call: Any) -> Any:
     """Call the function of a step. If that only waits for a handle's call or for a run, return
     something to await instead, so that the wait takes no thread."""
+    if type(call) is partial and type(call.func) is MethodType and call.func.__func__ is Run.ask:
+        return cast("Run[Any]", call.func.__self__).ask_async(*call.args, **call.keywords)
     if type(call) is partial and "timeout_s" not in call.keywords:
         function: Any = call.func
         if isinstance(function, Method):

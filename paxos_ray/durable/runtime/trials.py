@@ -18,6 +18,9 @@ from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
+from paxos_ray.durable.workflows.request_names import (
+    describe_signal,
+)
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
 from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.pickling.changed_classes import Mismatch
@@ -59,7 +62,7 @@ def _waiting_signals(turn: Turn, loaded: LoadedRun) -> Iterator[_Waiting]:
     mail = [each.delivery.entry for each in (turn, *turn.delivery.signals)]
     for entry in (*loaded.execution.inbox.unread(), *mail):
         if entry is not None and entry.kind == journal.SIGNAL:
-            yield f"its unread signal {entry.name!r}", partial(loaded.workflow.load, entry)
+            yield f"its unread {describe_signal(entry.name)}", partial(loaded.workflow.load, entry)
 
 
 def _waiting_values(turn: Turn, history: History, loaded: LoadedRun) -> Iterator[_Waiting]:

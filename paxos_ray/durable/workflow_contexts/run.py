@@ -28,6 +28,7 @@ from paxos_ray.durable.data.values import pack_arguments
 from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.draft import Draft
+from paxos_ray.durable.workflow_contexts.request import RunRequest
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution
 from paxos_ray.durable.workflows.journal import (
     EMITTED,
@@ -117,6 +118,28 @@ class RunContext(ContextOfRun):
         """Take the signals of this name that have arrived, without waiting, and return their
         values. More may be on their way: `continue_as_new` passes those on."""
         return self._execution.receive_all(text("a signal's name", name))
+
+    async def request(self, name: str) -> RunRequest:
+        """Wait for the next request that `Run.ask` sends with this name.
+
+        A request that arrived earlier is returned immediately. Limit the wait with
+        `asyncio.timeout`. Requests never reach `receive`, and signals never reach this method.
+
+        Unread requests carry over `continue_as_new`. If a request was read but is not answered by
+        then, or by the end of the run, its caller gets `WrongRunState`.
+
+        Args:
+            name: The name that the caller passes to `Run.ask`.
+
+        Returns:
+            The request. Read its `value`, and answer it with `reply` or `fail`.
+        """
+        self._execution.check_loop()
+        name = text("a request's name", name)
+        task: Any = asyncio.current_task()
+        is_whole_task = getattr(task.get_coro(), "cr_code", None) is RunContext.request.__code__
+        request_id, value = await self._execution.request(name, is_whole_task)
+        return RunRequest(name, value, request_id)
 
     def continue_as_new(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """End the method as if it had returned, and call it again with these arguments and an empty

@@ -8,6 +8,7 @@ from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.workflows.journal import OutputRow
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.request_rows import ReplyRow
 from paxos_ray.machines.actors.schema.step_rows import StepOrder
 
 
@@ -21,6 +22,7 @@ class Effects:
     entries: list[bytes] = field(default_factory=list)
     output: list[bytes] = field(default_factory=list)
     messages: list[Outgoing] = field(default_factory=list)
+    replies: list[ReplyRow] = field(default_factory=list)
     recorded: list[Attempt] = field(default_factory=list)
     begin: list[Attempt] = field(default_factory=list)
     stop: list[Attempt] = field(default_factory=list)
@@ -43,6 +45,12 @@ class Effects:
         self.messages.append(message)
         self.size += size_of(message)
         self.passing_bytes += message.size
+
+    def add_reply(self, request_id: str, reply: bytes) -> None:
+        """Add the encoded reply to a request."""
+        self.replies.append(ReplyRow(request_id, reply))
+        self.size += size_of(reply)
+        self.passing_bytes += size_of(reply)
 
     def order(self, order: StepOrder) -> None:
         """Add an order."""

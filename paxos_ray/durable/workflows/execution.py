@@ -43,7 +43,17 @@ from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import Entry, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.queued_steps import QueuedSteps
-from paxos_ray.durable.workflows.reaction import EntryFields, Reaction, fields_for_began, take_all
+from paxos_ray.durable.workflows.reaction import (
+    Answer,
+    EntryFields,
+    Reaction,
+    fields_for_began,
+    take_all,
+)
+from paxos_ray.durable.workflows.request_names import (
+    queue_name,
+    request_id_in,
+)
 from paxos_ray.durable.workflows.step_attempts import StepAttempts
 from paxos_ray.durable.workflows.step_texts import describe_steps
 from paxos_ray.durable.workflows.steps import (
@@ -371,6 +381,20 @@ class Execution:
             self.inbox.take(name)
         return values
 
+    async def request(self, name: str, is_whole_task: bool) -> tuple[str, Any]:
+        """Wait for the next request of this name, and return its id and its value."""
+        self.check_loop()
+        entry = await self.inbox.receive(queue_name(name), is_whole_task)
+        return request_id_in(entry.name), self._workflow.load(entry)
+
+    def answer(self, answer: Answer) -> None:
+        """Answer one of the inbox's `unanswered` requests. Raises `TooLarge`."""
+        self.check_loop()
+        name = self.inbox.unanswered[answer.request_id]
+        recipient = f"the caller of '{name}':{answer.request_id}"  # journals store this
+        self._reaction.send(recipient, answer, size_of(answer.reply))
+        del self.inbox.unanswered[answer.request_id]
+
     def send(self, recipient: str, content: Outgoing | bytes) -> None:
         """Send a message, or emit a pickled value. Raises `TooLarge`."""
         self.check_loop()
@@ -496,6 +520,9 @@ class Execution:
                 effects.add_output(OutputRow("", content))
             elif isinstance(content, Replacement):
                 self._reaction.patches += self.drafts.apply(content, effects)
+            elif isinstance(content, Answer):
+                effects.add_reply(content.request_id, content.reply)
+                self._reaction.replies.append(content.for_journal())
             else:
                 effects.add_message(content)
 

@@ -22,6 +22,13 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.durable.workflows.futures import RunTask
 from paxos_ray.durable.workflows.journal import Entry, Version
 from paxos_ray.durable.workflows.loop import RunLoop
+from paxos_ray.durable.workflows.request_names import (
+    REQUEST_MARK,
+    describe_signal,
+    queue_name,
+    request_id_in,
+    user_name,
+)
 
 _STRANDED: Final = (
     "asks for the signal {!r}, but one has gone to a task that asyncio.wait has left behind. Wait "
@@ -65,6 +72,8 @@ class Inbox:
         self._in_left_tasks: list[tuple[RunTask, Signal]] = []
         self._stranded: dict[str, RunTask] = {}  # by name, one of those that a wait has given up
         self._taken: list[int] = []
+        self.unanswered: dict[str, str] = {}
+        """The names of the requests without an answer by id, whether they were read or not."""
         self.total = 0
         """The number of signals that the run has got."""
 
@@ -72,10 +81,12 @@ class Inbox:
         """Names the first signals that the method waits for."""
         if not self._receivers:
             return []
-        return [f"the signal {name!r}" for name in islice(self._receivers, 3)]
+        return [f"the {describe_signal(name)}" for name in islice(self._receivers, 3)]
 
     def awaited_since_ms(self, name: str) -> int:
         """Since when the method has waited for this signal; 0 if it does not."""
+        if name.startswith(REQUEST_MARK):
+            name = queue_name(user_name(name))
         receivers = self._receivers.get(name)
         return receivers[0].since_ms if receivers else 0
 
@@ -93,7 +104,11 @@ class Inbox:
     def add(self, entry: Entry) -> None:
         """Keep a signal. Only `deliver` wakes a task for it."""
         self.total += 1
-        self._arrived.setdefault(entry.name, deque()).append(Signal(self.total, entry))
+        name = entry.name
+        if name.startswith(REQUEST_MARK):
+            self.unanswered[request_id_in(name)] = user_name(name)
+            name = queue_name(user_name(name))
+        self._arrived.setdefault(name, deque()).append(Signal(self.total, entry))
 
     def deliver(self, main: asyncio.Task[Any] | None) -> None:
         """Give signals to the tasks that wait for them, until the `main` one has ended. The loop
@@ -132,7 +147,7 @@ class Inbox:
         """The method has returned, or continues as new."""
         for task in self._loop.overlooked:
             if task.is_overlooked:
-                self._warn(_OVERLOOKED, task.signal)
+                self._warn(_OVERLOOKED, user_name(task.signal))
 
     # -- for the method -------------------------------------------------------------------------
 
@@ -141,7 +156,7 @@ class Inbox:
         for earlier in self._receivers.get(name, ()):
             earlier.is_replaced = earlier.is_whole_task and earlier.task.is_left
         if name in self._stranded and self._stranded.pop(name).is_left:
-            self._warn(_STRANDED, name)
+            self._warn(_STRANDED, user_name(name))
         task: Any = asyncio.current_task()
         task.signal = name if is_whole_task else ""
         if name in self._arrived:

@@ -86,7 +86,7 @@ PackedProcess = tuple[str, int, bytes, bytes]
 class Entry(NamedTuple):
     """Something has happened to a run at `time_ms` of the wall clock.
 
-    - `name`: the key of a step, or the name of a signal.
+    - `name`: the key of a step, or the name of a signal. For requests, see `request_names`.
     - `payload`: the pickle of a value or an exception, by this `version` of the code. `error` is
       the traceback.
     - `due_ms`: the time of a timer, or of the next attempt.
@@ -121,6 +121,8 @@ class Entry(NamedTuple):
       key stands for a run whose arguments have no such header.
     - `error_type`: the name of the type of the `error`, if the process has a tracer provider.
     - `functions`: names or keys of steps, with the origins that `FunctionCheck` has read.
+    - `replies`: for the history, the requests that the method answered in response. Each has its
+      id, the pickled reply if that is small, and the error of `fail`. Replays use `sent`.
     """
 
     kind: str
@@ -152,6 +154,7 @@ class Entry(NamedTuple):
     spans: tuple[tuple[str, str], ...] = ()
     error_type: str = ""
     functions: tuple[tuple[str, tuple[PackedOrigin, ...]], ...] = ()
+    replies: tuple[tuple[str, bytes, str], ...] = ()
 
     def plain(self) -> tuple[object, ...]:
         """The entry's fields as a tuple, without the empty ones at its end from `labels` on."""

@@ -20,17 +20,32 @@ T = TypeVar("T")
 
 _MAX_SENT_BYTES: Final = 2 * MESSAGE_BYTES  # all of it has to fit into one commit
 
+_MAX_SHOWN_REPLY_BYTES: Final = 4 << 10  # larger replies would soon fill the journal
+
 EntryFields = dict[str, object]
 """Values for the fields of an `Entry`, by name: see `Entry.pack`."""
 
 
+class Answer(NamedTuple):
+    """The encoded `reply` to a request. `error` describes the exception of `RunRequest.fail`."""
+
+    request_id: str
+    reply: bytes
+    error: str = ""
+
+    def for_journal(self) -> tuple[str, bytes, str]:
+        """The item for `Entry.replies`."""
+        is_shown = not self.error and len(self.reply) <= _MAX_SHOWN_REPLY_BYTES
+        return self.request_id, self.reply if is_shown else b"", self.error
+
+
 class Sent(NamedTuple):
     """Something that leaves with the next commit. The `content` is a message, a pickled value that
-    the method emits, or a replacement of earlier output. They share one list, since their order
-    matters to followers. `recipient` is as in `Entry.sent`."""
+    the method emits, an answer, or a replacement of earlier output. They share one list, since
+    their order matters to followers. `recipient` is as in `Entry.sent`."""
 
     recipient: str
-    content: Outgoing | Replacement | bytes
+    content: Outgoing | Replacement | Answer | bytes
 
 
 class Reaction:
@@ -42,10 +57,13 @@ class Reaction:
         self.sent: list[Sent] = []
         self.patches: list[str] = []
         self.started: list[str] = []
+        self.replies: list[tuple[str, bytes, str]] = []
         self.sent_bytes = 0
         """The size of what was sent since the method has got its last entry."""
 
-    def send(self, recipient: str, content: Outgoing | Replacement | bytes, size: int) -> None:
+    def send(
+        self, recipient: str, content: Outgoing | Replacement | Answer | bytes, size: int
+    ) -> None:
         """Add to `sent`. Raises `TooLarge`."""
         if self.sent_bytes + size > _MAX_SENT_BYTES:
             raise TooLarge(
@@ -63,6 +81,8 @@ class Reaction:
             fields["sent"] = tuple([to for to, _ in take_all(self.sent) if to != REPLACED])
         if self.patches:
             fields["patches"] = take_all(self.patches)
+        if self.replies:
+            fields["replies"] = take_all(self.replies)
         if self.started:
             fields["started"] = take_all(self.started)
         return fields

@@ -12,6 +12,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import POLLING, Execution
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import EMITTED, Entry, Version, name_in
+from paxos_ray.durable.workflows.reaction import Answer
 from paxos_ray.durable.workflows.steps import tag_of_step
 from paxos_ray.machines.actors.schema.step_rows import STOP, StepOrder
 
@@ -93,10 +94,17 @@ class Replay:
         # These count the messages before and since the last entry that has let the method go on.
         replayed_before = Counter[str]()
         recorded_since = Counter[str]()
+        # New code may answer a request that the old code left open. Its caller is still waiting.
+        new_answers = []
         for entry in history.entries:
             lets_go_on = entry.kind in journal.FOR_THE_METHOD and not entry.is_batched
             if lets_go_on and (run._reaction.sent or recorded_since):
                 replayed_before.update(recipient for recipient, _ in run._reaction.sent)
+                new_answers += [
+                    sent
+                    for sent in run._reaction.sent
+                    if isinstance(sent.content, Answer) and not history.sent[sent.recipient]
+                ]
                 run._reaction.sent = []
                 recorded_since = Counter()
             run._apply(entry)
@@ -106,6 +114,7 @@ class Replay:
                 recorded_since.update(entry.sent)
         expected = history.sent - replayed_before
         self._drop_repeated(recorded_since | expected, expected)
+        run._reaction.sent += new_answers
 
     def _drop_repeated(self, recorded: Counter[str], expected: Counter[str]) -> None:
         """After a replay, drop what was sent before: rule "messages sent once". But mended code can

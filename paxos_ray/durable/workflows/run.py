@@ -28,7 +28,8 @@ from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.durable.calling.context_base import current_parent
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.method_options import checked_id
-from paxos_ray.durable.calling.waiters import Blocking, awaiting, finish
+from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
+from paxos_ray.durable.workflows.asking import Asking
 from paxos_ray.durable.workflows.journal import KEEP, OutputRow
 from paxos_ray.durable.workflows.relatives import Family, Relative
 from paxos_ray.durable.workflows.reports import (
@@ -39,6 +40,7 @@ from paxos_ray.durable.workflows.reports import (
 )
 from paxos_ray.durable.workflows.run_requests import RunRequests
 from paxos_ray.durable.workflows.run_waits import EndWait, next_output
+from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
@@ -47,6 +49,9 @@ from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, integer
 
 R = TypeVar("R")
+
+ASK_TIMEOUT_S: Final = 60.0
+"""Unlike `TIMEOUT_S`, this default also applies in steps."""
 
 _GAP_WARNING: Final = "%r has dropped its oldest output, so this reader misses the offsets %d to %d"
 
@@ -251,6 +256,69 @@ class Run(Identified, Generic[R]):
         """Async version of `signal`."""
         await self._awaiting.signal(name, value, idempotency_key, idempotency_ttl_ms, compare_by)
 
+    def ask(
+        self,
+        name: str,
+        value: Any = None,
+        *,
+        timeout_s: Duration | None = ASK_TIMEOUT_S,
+        idempotency_key: str | None = None,
+        idempotency_ttl_ms: Duration | None = None,
+        compare_by: str | None = None,
+    ) -> Any:
+        """Send the workflow a request, wait until its reply is committed, and return that reply.
+
+        The workflow receives it from `context().request(name)`. A request is ordered, stored and
+        replayed as a signal is. Another workflow asks with `await step(run.ask, name, value)`.
+        Requests from steps get idempotency keys automatically.
+
+        Args:
+            name: The name that the workflow passes to `request`.
+            value: The request's value. Defaults to None.
+            timeout_s: Maximum time to wait, in seconds. Defaults to 60, even in a step, since a
+                child may ask a parent that waits for it. None waits forever.
+            idempotency_key: Repeating this key for the same run id returns the first request's
+                reply or error without a second delivery, even after the run has ended.
+            idempotency_ttl_ms: How long the key lasts after the reply, in milliseconds. Defaults
+                to an hour. Replies are kept for at least a minute and at most a week.
+            compare_by: A string by which repeated requests are compared, instead of their values.
+
+        Returns:
+            The value that the workflow passed to `RunRequest.reply`.
+
+        Raises:
+            Exception: The error that the workflow passed to `RunRequest.fail`.
+            TimedOut: No reply arrived in time. The request is not withdrawn.
+            WrongRunState: The run completed, failed or was cancelled before it replied, or it
+                read the request and then continued as new. If a failed run is retried, it can
+                still handle the requests that were open.
+            UnknownRun: The run does not exist, or was removed before it replied.
+            ActorErased: The actor was erased after the request was sent.
+            IdempotencyConflict: The key was used with another name or value.
+            InvalidArguments: The value cannot be pickled, or does not fit the run's classes.
+            TooManyMessages: The run has 10,000 unanswered requests, or too many signals wait.
+            UpgradeNeeded: The island has citizens of a release before 0.16.
+        """
+        key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
+        asking = self._asking(Blocking(self._client), name, timeout_s)
+        # Outside the coroutine, which would turn a workflow's StopIteration into a RuntimeError.
+        return asking.load(finish(asking.encoded_reply(value, key, compare_by)))
+
+    async def ask_async(
+        self,
+        name: str,
+        value: Any = None,
+        *,
+        timeout_s: Duration | None = ASK_TIMEOUT_S,
+        idempotency_key: str | None = None,
+        idempotency_ttl_ms: Duration | None = None,
+        compare_by: str | None = None,
+    ) -> Any:
+        """Async version of `ask`. Cancelling it does not withdraw the request."""
+        key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
+        asking = self._asking(awaiting(self._client), name, timeout_s)
+        return asking.load(await asking.encoded_reply(value, key, compare_by))
+
     def cancel(self, *, force: bool = False, children: bool = False) -> bool:
         """Raise `asyncio.CancelledError` in the method, once, and cancel the steps that it waits
         for. It may then take further steps, which begin when those have ended. With `force`, the
@@ -435,6 +503,9 @@ class Run(Identified, Generic[R]):
     def _awaiting(self) -> RunRequests:
         name = RunName(self.group, self._actor, self.id)
         return RunRequests(awaiting(self._client), name, self, self._owner)
+
+    def _asking(self, waiter: Waiter, name: str, timeout_s: Duration | None) -> Asking:
+        return Asking(waiter, RunName(self.group, self._actor, self.id), self, name, timeout_s)
 
     def _end_wait(self, timeout_s: Duration | None) -> EndWait:
         name = RunName(self.group, self._actor, self.id)

@@ -129,9 +129,9 @@ class EndWait:
             actor = ActorName(self._name.group, self._name.key)
             step._note_call(client.island, actor, as_call)
         is_for_step = self._owner is not None or is_in_step()
-        reply = _submit(client, self._name, reply_of(client, self._name, is_for_step, step))
+        reply = submit_wait(client, self._name, reply_of(client, self._name, is_for_step, step))
         if program_waits.is_recording:
-            _note_program_wait(client, self._name, reply)
+            note_program_wait(client, self._name, reply)
         as_call.when_done(reply.cancel)
         reply.add_done_callback(lambda _: as_call.set_result(None))
         return reply
@@ -173,14 +173,15 @@ def next_output(
     """Begin to wait for a run's output after this `offset`. The page has no rows if the run has
     ended without any. The future raises `TimedOut` after `limit_s` seconds."""
     refuse_nested_call(client.island)
-    page = _submit(client, name, _next_page(client, name, handle, offset, limit_s))
+    page = submit_wait(client, name, _next_page(client, name, handle, offset, limit_s))
     # A server's followers start a new wait for each page, even though it is about to drop them.
     if program_waits.is_recording and not threading.main_thread().is_alive():
-        _note_program_wait(client, name, page)
+        note_program_wait(client, name, page)
     return page
 
 
-def _note_program_wait(client: Client, name: RunName, future: Future[Any]) -> None:
+def note_program_wait(client: Client, name: RunName, future: Future[Any]) -> None:
+    """Tell an embedded island that is stopping that the program waits for this run."""
     program_waits.note_run(future, program_waits.RunWait(client.island, name.group, name.key))
 
 
@@ -223,7 +224,7 @@ async def _is_done_within(future: Future[Any], limit_s: float) -> bool:
     return future.done()
 
 
-def _submit(client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) -> Future[T]:
+def submit_wait(client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) -> Future[T]:
     """Run a wait for this run in the shared loop, and report it to the calling context."""
     future = asyncio.run_coroutine_threadsafe(waiting, shared_loop())
     context = current_context.get()

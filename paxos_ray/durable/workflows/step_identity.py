@@ -62,7 +62,7 @@ def target_of(function: Callable[..., Any]) -> Target:
         return Target(name, is_remote=True)
     is_run = type(owner) in (Run, RunFollower)
     name = str(getattr(function, "__name__", type(function).__name__))
-    is_wait = is_run and name in ("result", "result_async")
+    is_wait = is_run and name in ("result", "result_async", "ask", "ask_async")
     blocks = not (is_wait or iscoroutinefunction(function))
     return Target(name, is_remote=is_run, is_repeatable=is_wait, blocks=blocks)
 

@@ -22,6 +22,7 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
+from types import MethodType
 from typing import Any, Final, NamedTuple, SupportsIndex
 from zlib import crc32
 
@@ -174,7 +175,10 @@ class Step:
         call = self.call
         if not (self.target.is_remote and isinstance(call, partial)):
             return self.target.blocks
-        is_result = getattr(call.func, "__name__", "") == "result"
+        name = getattr(call.func, "__name__", "")
+        if name in ("ask", "ask_async") and type(call.func) is MethodType:
+            return self.target.blocks  # a request awaits its own timeout
+        is_result = name == "result"
         has_limit = "timeout_s" in call.keywords or (is_result and bool(call.args))
         return self.target.blocks or has_limit
 

@@ -90,6 +90,8 @@ def _only_callee(attempt: Attempt) -> Callee | None:
     function: Any = getattr(step.call, "func", step.call)
     owner = getattr(function, "__self__", function)
     if isinstance(owner, Run):
+        if getattr(function, "__func__", None) in (Run.ask, Run.ask_async):
+            return None  # an undo must not wait for the asked run, which may never end
         return Callee(owner.group, encode_key(owner.key), owner.id)
     with suppress(PaxosError):
         if step.target.actor and function is owner and not owner._is_query:  # noqa: SLF001

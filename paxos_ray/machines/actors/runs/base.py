@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.runs.failures import Failures
 from paxos_ray.machines.actors.runs.families import Families
 from paxos_ray.machines.actors.runs.island_services import IslandServices
 from paxos_ray.machines.actors.runs.journals import Journals
+from paxos_ray.machines.actors.runs.open_requests import OpenRequests
 from paxos_ray.machines.actors.runs.retained import RetainedRuns
 from paxos_ray.machines.actors.runs.search import RunSearch
 from paxos_ray.machines.actors.runs.shared_places import SharedPlaces
@@ -131,6 +132,10 @@ class RunsBase:
         that are still on their way do not count."""
         count = self._tables.unread_signals.get((run.key, run.id))
         return (0 if count is None else count.value) + len(run.signals)
+
+    def open_requests(self, run: RunRecord) -> OpenRequests:
+        """The requests that a run has yet to answer."""
+        return OpenRequests(self._tables, self.island, self.group, run)
 
     def holder(self, key: str, id: str) -> str:
         """The holder that stands for a run."""

@@ -1,0 +1,110 @@
+"""The operations that send a request to a run and read its reply: see `runs.open_requests`."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
+from paxos_ray.machines.actors.schema.request_rows import NO_REPLY, OpenRequest
+from paxos_ray.machines.actors.schema.run_rows import (
+    CANCELLED,
+    COMPLETED,
+    ENDED,
+    FAILED,
+    SIGNAL_RUN,
+    RunRecord,
+)
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import (
+    ActorErased,
+    IdempotencyConflict,
+    MachineError,
+    UnknownRun,
+    WrongRunState,
+)
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import is_same_call
+from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.values.argument_kinds import BYTES, PLAIN, TEXT, ArgumentKind, rows_of
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+_REQUESTS: Final = rows_of(OpenRequest)
+_REQUEST: Final = ArgumentKind("a request", lambda value: _REQUESTS.fits([value]))
+
+
+class RequestMethods(StoreBase):
+    """A base of `ActorStore`. A run is named by the encoded `key` of its actor, and its `id`."""
+
+    __slots__ = ()
+
+    @since(Feature.REPLIES)
+    @change(key=TEXT, id=TEXT, request=_REQUEST, payload=BYTES, value_digest=TEXT, reference=PLAIN)
+    def ask_run(
+        self,
+        context: Context,
+        key: str,
+        id: str,
+        request: Fields,
+        payload: bytes,
+        *,
+        value_digest: str = "",
+        reference: Any = None,
+    ) -> bytes:
+        """Send the signal in `payload` for a plain `OpenRequest`. If its value is large, the last
+        two fields are as in `keep_value`.
+
+        Returns `NO_REPLY`. Callers attach the request's idempotency key to this operation, so a
+        repetition returns the reply once there is one."""
+        new = OpenRequest._make(request)
+        run = self._known(key, id)
+        requests = self._runs.open_requests(run)
+        if (earlier := requests.find(new.idempotency_key)) is not None:  # it outlasted its key
+            if not is_same_call(earlier.digest, new.digest):
+                raise IdempotencyConflict(
+                    "the request was not sent: its idempotency key was used with another name or "
+                    "value. Give each request its own key"
+                )
+            requests.add(context, earlier._replace(ttl_ms=max(earlier.ttl_ms, new.ttl_ms)))
+            return NO_REPLY
+        if run.state in ENDED:
+            raise WrongRunState(f"the request was not sent: the run {id!r} has ended ({run.state})")
+        requests.check_capacity()
+        self._notify_run(context, key, id, SIGNAL_RUN, payload, is_committed=False)
+        requests.add(context, new)
+        if value_digest:
+            self._keep_value(context, (key, id), value_digest, reference)
+        return NO_REPLY
+
+    @since(Feature.REPLIES)
+    @query(key=TEXT, id=TEXT, idempotency_key=TEXT)
+    def request_reply(self, key: str, id: str, idempotency_key: str) -> bytes | Fields:
+        """The encoded reply to a request, or the plain `RunRecord` while the run may still answer.
+        Raises `WrongRunState`, `UnknownRun` or `ActorErased` if it will not."""
+        stored = self.island.stored_result(self.name, idempotency_key)
+        if isinstance(stored, tuple):
+            digest, reply = stored
+            if digest == RESULT_ERASED:
+                raise ActorErased(f"the request has no reply: the actor of run {id!r} was erased")
+            if reply != NO_REPLY:
+                return bytes(reply)
+        run = self._runs.get(key, id)
+        if run is None or self._runs.open_requests(run).find(idempotency_key) is None:
+            raise _unanswered(id, run, has_key=isinstance(stored, tuple))
+        if run.state == FAILED:
+            raise WrongRunState(
+                f"the run {id!r} failed before it replied. If the run is retried, it can still "
+                "handle the request"
+            )
+        return self._for_programs(run, b"")
+
+
+def _unanswered(id: str, run: RunRecord | None, has_key: bool) -> MachineError:
+    """The error for a request that is neither open nor has a stored reply."""
+    # Without the key, nothing records whether there was a reply.
+    doubt = "" if has_key else ", or the reply expired"
+    if run is not None and run.state == COMPLETED:
+        return WrongRunState(f"the run {id!r} completed before it replied{doubt}")
+    if run is not None and run.state == CANCELLED:
+        return WrongRunState(f"the run {id!r} was cancelled before it replied{doubt}")
+    return UnknownRun(f"the run {id!r} ended and was removed before it replied{doubt}")

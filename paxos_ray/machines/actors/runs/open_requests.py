@@ -1,0 +1,99 @@
+"""Tracks the requests that runs have yet to answer, and stores their replies.
+
+A request travels as a signal. It always has an idempotency key, which the client generates if the
+caller gives none, and its reply becomes that key's result. Replies therefore expire, count toward
+the quota, are retained by steps and are erased exactly as other results are.
+
+A run can take longer to answer than the key lasts, so each unanswered request also has a row here.
+The row is removed with the reply, or when the run can no longer continue. A failed run keeps its
+rows, since a retry delivers its requests again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.schema.erasure_rows import alias_of, is_hashed
+from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.request_rows import (
+    MIN_REPLY_TTL_MS,
+    OpenRequest,
+    ReplyRow,
+    key_tag_in,
+    reply_topic,
+)
+from paxos_ray.machines.actors.schema.run_rows import (
+    MAX_EVENT_REPLY_BYTES,
+    RUN_RESULT,
+    ResultEvent,
+    RunRecord,
+)
+from paxos_ray.machines.actors.tables import Tables
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import TooManyMessages
+from paxos_ray.machines.standard.table import span
+from paxos_ray.machines.values.paged_snapshot import Fields
+
+MAX_OPEN_REQUESTS: Final = 10_000
+"""The limit on one run's unanswered requests. It is part of `Feature.REPLIES`."""
+
+
+class OpenRequests:
+    """A view of the unanswered requests of one `run` in a `group`."""
+
+    __slots__ = ("_group", "_island", "_run", "_tables")
+
+    def __init__(self, tables: Tables, island: IslandServices, group: str, run: RunRecord) -> None:
+        self._tables = tables
+        self._island = island
+        self._group = group
+        self._run = run
+
+    def find(self, idempotency_key: str) -> OpenRequest | None:
+        """The unanswered request with this key, if any."""
+        return self._tables.open_requests.get((self._run.number, tag_of(idempotency_key)))
+
+    def check_capacity(self) -> None:
+        """Raises `TooManyMessages` if the run cannot accept another request."""
+        if self._tables.open_requests_per_run.get(self._run.number, 0) >= MAX_OPEN_REQUESTS:
+            raise TooManyMessages(
+                f"the request was not sent: the run {self._run.id!r} has {MAX_OPEN_REQUESTS:,} "
+                "unanswered requests. Try again later, and check that its workflow calls reply or "
+                "fail for each request"
+            )
+
+    def add(self, context: Context, request: OpenRequest) -> None:
+        """Record a request whose key the island is about to store."""
+        self._tables.open_requests.put((self._run.number, tag_of(request.idempotency_key)), request)
+        self._store_alias(context, request.idempotency_key, context.stamp + request.ttl_ms)
+
+    def answer(self, context: Context, replies: Iterable[Fields]) -> None:
+        """Store and announce plain `ReplyRow`s. Only the first reply to a request counts."""
+        run = self._run
+        for request_id, reply in map(ReplyRow._make, replies):
+            name = run.number, key_tag_in(request_id)
+            request = self._tables.open_requests.get(name)
+            if request is None or request.id != request_id:
+                continue
+            self._tables.open_requests.pop(name)
+            key = request.idempotency_key
+            until = context.stamp + max(request.ttl_ms, MIN_REPLY_TTL_MS)
+            self._island.store_result(self._group, key, until, request.digest, reply)
+            self._island.retain_result(context, self._group, key)
+            self._store_alias(context, key, until)
+            published = reply if len(reply) <= MAX_EVENT_REPLY_BYTES else b""
+            event = ResultEvent(reply_topic(key), run.number, run.created_ms, published)
+            context.publish(tuple(event), RUN_RESULT)
+
+    def clear(self) -> None:
+        """Remove all of the run's rows."""
+        self._tables.open_requests.clear(*span(self._run.number))
+
+    def _store_alias(self, context: Context, key: str, until: int) -> None:
+        """Let an erasure find a key that was too long to start with its actor."""
+        if is_hashed(key):
+            alias = alias_of(self._run.key, key)
+            self._island.store_result(self._group, alias, until, b"", b"")
+            self._island.retain_result(context, self._group, alias)
