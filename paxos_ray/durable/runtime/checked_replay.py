@@ -15,6 +15,9 @@ from paxos_ray.durable.workflows.execution import Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.replay import Replay
+from paxos_ray.durable.workflows.request_names import (
+    describe_signal,
+)
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments, MigrationFailed, UnknownObject
 
@@ -66,7 +69,7 @@ class CheckedReplay:
         """The method could catch the error of a signal, and take a path that it has not taken."""
         for entry in self._history.entries:
             if entry.kind == journal.SIGNAL and (why := self._loaded.workflow.mismatch_in(entry)):
-                raise Misfit(f"its signal {entry.name!r} cannot be loaded: {why}")
+                raise Misfit(f"its {describe_signal(entry.name)} cannot be loaded: {why}")
 
     def _supplement_history(self) -> None:
         """Get what a journal of an earlier release lacks from a replay with its earlier code."""

@@ -160,8 +160,7 @@ class Asking:
             id,
             tuple(request),
             pickle.dumps((signal_name(self._name, request.id), packed), 5),
-            value_digest="" if content is None else content.id,
-            reference=None if content is None else content.reference,
+            large_value=None if content is None else (content.id, content.reference),
         )
         keyed = with_key(change, request.idempotency_key, request.ttl_ms, request.digest)
         return await self._waiter.write(cast("Change[bytes]", keyed), self._send_limit_s())

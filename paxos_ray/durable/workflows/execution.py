@@ -28,6 +28,7 @@ from typing import Any, Final, Protocol
 
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.protocol import BATCH_BYTES
+from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.argument_check import ArgumentCheck
 from paxos_ray.durable.workflows.drafts import REPLACED, Drafts, Replacement
@@ -158,6 +159,7 @@ class Execution:
         self._had_ended = False  # whether the method had ended by then
         self._patches: dict[str, bool] = {}  # the answers of `patched`
         self._drafts: Drafts | None = None
+        self._request_counts: dict[str, int] = {}  # the calls of `request`, by name
 
         # Its steps.
         self._steps: dict[str, Step] = {}  # by key, those that the method waits for
@@ -384,6 +386,14 @@ class Execution:
     async def request(self, name: str, is_whole_task: bool) -> tuple[str, Any]:
         """Wait for the next request of this name, and return its id and its value."""
         self.check_loop()
+        # The replies to a backlog of requests may not fit into one commit. Pickle sizes can differ
+        # in a replay, so the decision to commit first is recorded as a patch.
+        count = self._request_counts[name] = self._request_counts.get(name, 0) + 1
+        patch = f"{queue_name(name)}{count}"
+        must_commit = self._reaction.sent_bytes > MESSAGE_BYTES and not self.is_replaying
+        if must_commit or patch in self._patches:
+            self.patched(patch)
+            await self.loop.end_activation()
         entry = await self.inbox.receive(queue_name(name), is_whole_task)
         return request_id_in(entry.name), self._workflow.load(entry)
 

@@ -173,6 +173,16 @@ class RunLoop(_Loop):  # type: ignore[misc]
             heapq.heappop(self._timers)
         return self._timers[0] if self._timers else None
 
+    async def end_activation(self) -> None:
+        """Wait for a timer that is already due, so that the host commits before this returns."""
+        fired = asyncio.Event()
+        handle = asyncio.TimerHandle(self.time(), fired.set, (), self)
+        heapq.heappush(self._timers, Timer(self.now_ms, next(self._numbers), self.now_ms, handle))
+        try:
+            await fired.wait()
+        finally:
+            handle.cancel()
+
     def fire(self, due_ms: int) -> None:
         """Make the timers ready that are due by this time."""
         while (timer := self.next_timer()) and timer.due_ms <= due_ms:

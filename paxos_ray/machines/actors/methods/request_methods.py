@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
@@ -26,11 +26,25 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.values.argument_kinds import BYTES, PLAIN, TEXT, ArgumentKind, rows_of
+from paxos_ray.machines.values.argument_kinds import (
+    BYTES,
+    PLAIN,
+    TEXT,
+    ArgumentKind,
+    maybe,
+    rows_of,
+)
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _REQUESTS: Final = rows_of(OpenRequest)
 _REQUEST: Final = ArgumentKind("a request", lambda value: _REQUESTS.fits([value]))
+_VALUE: Final = ArgumentKind(
+    "a digest and a reference",
+    lambda value: (
+        type(value) is tuple and len(value) == 2 and TEXT.fits(value[0]) and PLAIN.fits(value)
+    ),
+    PLAIN.depth,
+)
 
 
 class RequestMethods(StoreBase):
@@ -39,7 +53,7 @@ class RequestMethods(StoreBase):
     __slots__ = ()
 
     @since(Feature.REPLIES)
-    @change(key=TEXT, id=TEXT, request=_REQUEST, payload=BYTES, value_digest=TEXT, reference=PLAIN)
+    @change(key=TEXT, id=TEXT, request=_REQUEST, payload=BYTES, large_value=maybe(_VALUE))
     def ask_run(
         self,
         context: Context,
@@ -47,12 +61,10 @@ class RequestMethods(StoreBase):
         id: str,
         request: Fields,
         payload: bytes,
-        *,
-        value_digest: str = "",
-        reference: Any = None,
+        large_value: Fields | None,
     ) -> bytes:
-        """Send the signal in `payload` for a plain `OpenRequest`. If its value is large, the last
-        two fields are as in `keep_value`.
+        """Send the signal in `payload` for a plain `OpenRequest`. A `large_value` is a digest and
+        a reference, as in `keep_value`.
 
         Returns `NO_REPLY`. Callers attach the request's idempotency key to this operation, so a
         repetition returns the reply once there is one."""
@@ -72,8 +84,8 @@ class RequestMethods(StoreBase):
         requests.check_capacity()
         self._notify_run(context, key, id, SIGNAL_RUN, payload, is_committed=False)
         requests.add(context, new)
-        if value_digest:
-            self._keep_value(context, (key, id), value_digest, reference)
+        if large_value is not None:
+            self._keep_value(context, (key, id), *large_value)
         return NO_REPLY
 
     @since(Feature.REPLIES)
