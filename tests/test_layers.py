@@ -27,6 +27,8 @@ PUBLIC |= {"paxos_ray.http"}
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
 PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
+# Only the live page records its actions as events.
+PUBLIC |= {"paxos_ray.island.page_events"}
 # Only commands change many runs at once, after a question.
 PUBLIC |= {"paxos_ray.island.bulk", "paxos_ray.machines.actors.schema.dependency_rows"}
 # Only the command compares a release with the current code.

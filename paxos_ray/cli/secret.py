@@ -12,12 +12,16 @@ from paxos_ray.cli.encodings import decode_with_bom
 
 T = TypeVar("T")
 
+path: Path | None = None
+"""The absolute path of the secret file, if the command was given one."""
+
 _candidates: list[bytes] = []
 
 
 def load(file: Path | None) -> None:
     """Use the content of `file` as the secret from now on, without a line break at its end."""
-    global _candidates
+    global _candidates, path
+    path = None if file is None else file.absolute()
     _candidates = [] if file is None else candidates(file.read_bytes())
 
 

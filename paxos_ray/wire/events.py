@@ -85,6 +85,8 @@ class IslandEvent:
       coordinator checks every 5 s. The alarm about failed runs makes none of these.
     - `runs_failed`: runs of a group have failed. Further failures are added up for a minute, and
       while they go on, for twice as long each time, up to an hour.
+    - `page_action`: a user retried, cancelled or signaled a run, or retried dead messages, from the
+      live page.
     - `degraded`, `down`: the island has had this health for 10 s, or for 60 s while it grows.
     - `healthy`: the island is healthy again after a failure or a change.
     """

@@ -30,10 +30,19 @@ def ui(
         typer.Option("--port", min=0, max=65535, metavar="PORT", help="By default any free port."),
     ] = 0,
     address: Address = None,
+    allow_actions: Annotated[
+        bool,
+        typer.Option(
+            "--allow-actions",
+            help="Let the live page retry, cancel and signal runs, and retry dead messages.",
+        ),
+    ] = False,
 ) -> None:
     """Show live islands, or a recorded run, in a browser.
 
-    The live page shows each island's health, replicas, charts, events and objects. It only reads.
+    The live page shows each island's health, replicas, charts, events and objects. It is read-only
+    unless you pass --allow-actions.
+
     A recorded run opens on its first failure: step through it, and click on a message to read it.
 
     The page is served to browsers on this machine only, and its address has a token. From another
@@ -41,13 +50,15 @@ def ui(
     """
     if not places:
         with cluster.running(address):
-            _serve_live(folders.islands, port)
+            _serve_live(folders.islands, port, allow_actions)
         return
     paths = [_path(place) for place in places]
     # The name of an island is often that of the application's package, too.
     is_package = "/" not in places[0] and (paths[0] / "__init__.py").exists()
     is_island = len(places) == 1 and (is_package or folders.is_folder(address))
     if all(path.exists() for path in paths) and not is_island:
+        if allow_actions:
+            raise typer.BadParameter("--allow-actions needs a live island, not a recording.")
         _serve("replay.html", replay_endpoints(paths), port)
     elif len(places) > 1 or "/" in places[0]:  # the name of an island has no slash
         missing = next(str(path) for path in paths if not path.exists())
@@ -55,7 +66,7 @@ def ui(
     else:
         with cluster.running(address):
             name = secret.attach(places[0]).name
-            _serve_live(lambda: [name], port)
+            _serve_live(lambda: [name], port, allow_actions)
 
 
 def _path(place: str) -> Path:
@@ -63,10 +74,12 @@ def _path(place: str) -> Path:
     return options.path("any")(place) if "/" in place or place == "~" else Path(place)
 
 
-def _serve_live(names: Callable[[], list[str]], port: int) -> None:
+def _serve_live(names: Callable[[], list[str]], port: int, allow_actions: bool) -> None:
     from paxos_ray.cli.ui.live import live_endpoints  # slow to import
 
-    _serve("index.html", live_endpoints(names), port)
+    if allow_actions:
+        say("Actions are enabled: anyone who can open this address can change runs and messages.")
+    _serve("index.html", live_endpoints(names, allow_actions=allow_actions), port)
 
 
 def _serve(file: str, endpoints: Endpoints, port: int) -> None:

@@ -11,7 +11,17 @@ from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.actor_links import TYPE_NAMES, actor_link, key_parameter, parse_key, run_link
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.runs import runs_table
-from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Sheet, Table, code, error, first_rows, link
+from paxos_ray.cli.ui.sheets import (
+    PAGE_ROWS,
+    Cell,
+    Offer,
+    Sheet,
+    Table,
+    code,
+    error,
+    first_rows,
+    link,
+)
 from paxos_ray.island.viewer import StoredMessage, Viewer, methods_in, turns_in
 
 if TYPE_CHECKING:
@@ -261,18 +271,20 @@ def _keys(request: Request) -> Table:
 
 def _dead_messages(viewer: Viewer, group: str | None, after: int) -> Table:
     dead = viewer.dead(group, after, PAGE_ROWS + 1)
-    rows = []
+    rows: list[list[Cell]] = []
     for message in dead[:PAGE_ROWS]:
         name = str(message.target)
         target = link(name, object=name) if group is None else actor_link(group, message.target)
         why = error(message.error)
-        rows.append([str(message.id), target, _call(message), str(message.attempts), why])
+        retry = {"offer": Offer("revive", "Retry", str(message.id))}
+        rows.append([str(message.id), target, _call(message), str(message.attempts), why, retry])
     return Table(
         "Dead messages",
-        ["Id", "Object" if group is None else "Actor", "Call", "Attempts", "Error"],
+        ["Id", "Object" if group is None else "Actor", "Call", "Attempts", "Error", "Action"],
         rows,
         "No message is dead.",
-        "Their last attempt failed. `paxos-ray messages` revives or drops them." if rows else "",
+        "Their last attempt failed. `paxos-ray messages drop` deletes them." if rows else "",
+        offers=[Offer("revive", "Retry all")] if rows else [],
         cursor="dead",
         next=str(dead[PAGE_ROWS - 1].id) if len(dead) > PAGE_ROWS else None,
     )

@@ -22,6 +22,7 @@ _FAILURES = {
 }
 _STATES = frozenset({"degraded", "down"})  # their causes have events of their own
 _ENDINGS = frozenset({"returned", "alarm_ended", "quorum_regained", "coordinator"})
+_RESOLUTIONS = frozenset({"alarm_ended", "healthy"})
 _LOSSES = frozenset({"restored", "data_loss", "divergence", "values_lost"})
 _EMBEDDED_NODE = "embedded"
 
@@ -44,8 +45,6 @@ _OUTCOMES = {
     "removed": "It was removed.",
     "quorum_regained": "A majority of the voters is back.",
     "coordinator": "Ray started another coordinator.",
-    "alarm_ended": "That is over.",
-    "healthy": "That is over.",
 }
 
 
@@ -79,10 +78,17 @@ class Incident:
     @property
     def outcome(self) -> str:
         """What has followed, in short sentences."""
-        later = (event for event in self.events[1:] if event.kind not in ("silent", "died"))
+        omitted = "silent", "died", *_RESOLUTIONS
+        later = (event for event in self.events[1:] if event.kind not in omitted)
         steps = [_OUTCOMES.get(each.kind) or _title_of(each) for each in later]
         explanation = self.cause.detail if self.member is None else ""
         return " ".join([explanation, *steps]).strip()
+
+    @property
+    def resolved_at(self) -> float | None:
+        """When the alarm or outage was declared over, or None if it has not been."""
+        last = self.events[-1]
+        return last.time if last.kind in _RESOLUTIONS else None
 
     @property
     def was_of_leader(self) -> bool:
@@ -141,6 +147,11 @@ class Safety(NamedTuple):
     text: str
 
 
+def is_embedded(status: IslandStatus) -> bool:
+    """Whether the island runs in one process, without Ray."""
+    return any(citizen.node_id == _EMBEDDED_NODE for citizen in status.citizens)
+
+
 def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -> Safety:
     """Whether an island that answers has lost acknowledged writes. It says no only where the
     protocol guarantees that."""
@@ -166,9 +177,8 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
         is_recent = now - event.time < RECENT_S
         if is_recent and event.kind in _RISKS and not event.nothing_lost:
             return Safety("unknown", "Not known", f"A loss cannot be ruled out. {event.text}")
-    if any(voter.node_id == _EMBEDDED_NODE for voter in voters):
-        text = "An embedded island has only one copy, so it is lost with its disk. Take backups."
-        return Safety("exposed", "Not so far", text)
+    if is_embedded(status):
+        return Safety("safe", "No loss on record", "No event reports lost data.")
     if len(voters) < 3:
         text = "With fewer than three voters, a single death can lose data."
         return Safety("exposed", "Not so far", text)

@@ -1,4 +1,4 @@
-"""The JSON endpoints of the live page. They only read.
+"""The JSON endpoints of the live page. They only read, unless actions are allowed.
 
 Names and keys in parameters have the form of `texts.to_parameter`."""
 
@@ -14,10 +14,14 @@ import paxos_ray
 from paxos_ray.cli import secret
 from paxos_ray.cli.output.status_table import state_size
 from paxos_ray.cli.ui import actors, objects, runs, texts
+from paxos_ray.cli.ui.action_endpoints import action_endpoints
+from paxos_ray.cli.ui.actions import command_of, parse_action
+from paxos_ray.cli.ui.archive_age import archive_age
 from paxos_ray.cli.ui.incidents import (
     RECENT_S,
     Safety,
     incidents_in,
+    is_embedded,
     safety_after_shutdown,
     safety_of,
 )
@@ -35,21 +39,31 @@ _SPARKLINE_SAMPLES = 120
 
 
 def live_endpoints(
-    names: Callable[[], Sequence[str]], attach: Callable[[str], Island] = secret.attach
+    names: Callable[[], Sequence[str]],
+    attach: Callable[[str], Island] = secret.attach,
+    *,
+    allow_actions: bool = False,
 ) -> Endpoints:
     """The endpoints for the islands that `names` lists now, or has listed before."""
-    live = _Live(names, attach)
+    live = _Live(names, attach, allow_actions)
     return {
         "islands": live.islands,
         "island": live.island,
         "objects": live.objects,
         "runs": live.runs,
         "sheet": live.sheet,
+        **action_endpoints(live.find_island, allow_actions),
     }
 
 
 class _Live:
-    def __init__(self, names: Callable[[], Sequence[str]], attach: Callable[[str], Island]) -> None:
+    def __init__(
+        self,
+        names: Callable[[], Sequence[str]],
+        attach: Callable[[str], Island],
+        allow_actions: bool,
+    ) -> None:
+        self._allow_actions = allow_actions
         self._names = names
         self._attach = attach
         self._monitors: dict[str, Monitor] = {}
@@ -145,11 +159,19 @@ class _Live:
                 sheet = _sheet(request, key, from_parameter(collection), int(dead), int(before))
         else:
             sheet = actors.messages_sheet(viewer, int(dead))
+        target = {"island": island, "object": object}
+        if key and run:
+            target |= {"key": texts.to_parameter(key), "run": run}
         return {
             "sheet": asdict(sheet),
+            "commands": None if self._allow_actions else _commands(sheet, target),
             "parent": None if key is None else texts.plain(name),
             "island": _heading(from_parameter(island), monitor.knowledge()),
         }
+
+    def find_island(self, name: str) -> Island:
+        """Return an island's handle. Raises `LookupError` unless this page shows the island."""
+        return self._monitor(texts.to_parameter(name)).island()
 
     def _discover(self) -> Sequence[str]:
         names = self._names()
@@ -180,12 +202,23 @@ def _sheet(
     return objects.SHEETS[request.kind](request)
 
 
+def _commands(sheet: Sheet, target: dict[str, str]) -> dict[str, str | None]:
+    """The commands that a read-only page shows instead of a sheet's buttons, by action."""
+    offers = [*sheet.offers, *(offer for table in sheet.tables for offer in table.offers)]
+    return {
+        offer.action: command_of(parse_action(offer.action, **target))
+        for offer in offers
+        if not offer.needs_input
+    }
+
+
 def _heading(name: str, known: Knowledge) -> dict[str, Any]:
     health, reason = _health(known)
     return {
         "id": texts.to_parameter(name),
         "name": texts.plain(name),
         "health": health,
+        "is_embedded": known.status is not None and is_embedded(known.status),
         "reason": texts.plain(reason),
         "summary": "" if known.status is None or health == "ended" else _summary(known.status),
     }
@@ -201,6 +234,8 @@ def _health(known: Knowledge) -> tuple[str, str]:
             "This server lacks the island's secret. Start it with the secret in "
             "`PAXOS_RAY_SECRET`, or as `paxos-ray --secret-file FILE ui`."
         )
+    if isinstance(error, Late | paxos_ray.TimedOut) and status and is_embedded(status):
+        return "unknown", "The island's program is not responding. It may be busy or restarting."
     if isinstance(error, Late):
         return "unknown", "The island is slow to answer. One of its processes may have failed."
     if isinstance(error, paxos_ray.TimedOut):
@@ -217,12 +252,13 @@ def _health(known: Knowledge) -> tuple[str, str]:
 
 def _summary(status: IslandStatus) -> str:
     voters = sum(citizen.seat != "constituent" for citizen in status.citizens)
-    parts = [count(voters, "voter")]
+    parts = ["embedded" if is_embedded(status) else count(voters, "voter")]
     if readers := len(status.citizens) - voters:
         parts.append(count(readers, "read replica"))
     if status.actors:
         parts.append(count(sum(group.actors for group in status.actors), "durable actor"))
-    parts.append("in memory" if status.storage is None else "stored on disks")
+    if not is_embedded(status):
+        parts.append("in memory" if status.storage is None else "stored on disks")
     if status.state_bytes or status.quota_bytes:
         parts.append(state_size(status))
     return " · ".join(parts)
@@ -234,7 +270,10 @@ def _overview(name: str, known: Knowledge, most_events: int | None) -> dict[str,
     now = max([time.time(), *(s.time for s in known.samples), *(e.time for e in known.events)])
     incidents = incidents_in(known.events)
     marks = {
-        event.id: {"number": incident.number, "severity": incident.cause.severity}
+        event.id: {
+            "number": incident.number,
+            "severity": incident.cause.severity if incident.resolved_at is None else "info",
+        }
         for incident in incidents
         for event in incident.events
     }
@@ -248,6 +287,7 @@ def _overview(name: str, known: Knowledge, most_events: int | None) -> dict[str,
                 **marks[incident.cause.id],
                 "time": incident.events[0].time,
                 "title": texts.plain(incident.title),
+                "resolved_at": incident.resolved_at,
                 "member": incident.member,
                 "outcome": texts.plain(incident.outcome),
             }
@@ -268,6 +308,8 @@ def _overview(name: str, known: Knowledge, most_events: int | None) -> dict[str,
     }
     if status is None:
         return overview
+    if is_embedded(status) and known.error is None:
+        overview["archive"] = archive_age(status.archive, known.lacks_program)._asdict()
     return {
         **overview,
         "safety": _safety(heading["health"], status, known, now)._asdict(),
@@ -281,6 +323,8 @@ def _safety(health: str, status: IslandStatus, known: Knowledge, now: float) -> 
     if health == "ended":
         return safety_after_shutdown(status)
     if known.error is not None:
-        text = "This page cannot ask the island now. The coordinator itself holds no data."
+        text = "This page cannot ask the island now."
+        if not is_embedded(status):
+            text += " The coordinator itself holds no data."
         return Safety("unknown", "Not known", text)
     return safety_of(status, known.events, now)

@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import paxos_ray
-from paxos_ray.cli.ui.incidents import RECENT_S
+from paxos_ray.cli import folders
+from paxos_ray.cli.ui.incidents import RECENT_S, is_embedded
 from paxos_ray.cli.ui.objects import ObjectList
 from paxos_ray.cli.ui.open_runs import OpenRuns
 from paxos_ray.island.samples import Sample, recent_samples
@@ -45,6 +46,7 @@ class Knowledge:
     events: tuple[IslandEvent, ...] = ()
     samples: tuple[Sample, ...] = ()
     error: Exception | None = None
+    lacks_program: bool = False
 
 
 class Monitor:
@@ -59,6 +61,11 @@ class Monitor:
         self._poll: threading.Thread | None = None
         self._polled_at = -POLL_INTERVAL_S
 
+    def island(self) -> Island:
+        """The island's handle. Raises the errors of `attach`."""
+        island, _ = self._connect()
+        return island
+
     def objects(self) -> ObjectList:
         """The island's objects. Raises the errors of `attach`."""
         return self._connect()[1]
@@ -68,7 +75,7 @@ class Monitor:
         attached = self._attached
         if attached is not None and known.status is not None and known.error is None:
             _, objects = attached
-            self._open_runs.refresh(objects.viewer, known.status.actors)
+            self._open_runs.refresh(objects.viewer, known.status.actors, is_embedded(known.status))
         return self._open_runs.card
 
     def refresh(self) -> None:
@@ -113,4 +120,4 @@ class Monitor:
         since = samples[-1].time if samples else 0.0
         samples += recent_samples(island, since=since, timeout_s=_TIMEOUT_S)
         kept = tuple(sample for sample in samples if samples[-1].time - sample.time <= RECENT_S)
-        return replace(known, samples=kept)
+        return replace(known, samples=kept, lacks_program=folders.lacks_program(island.name))

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 _ROWS_PER_STATE = 5
 _LISTED = "failed", "paused", "running"
 _COUNTED = *_LISTED, "waiting", "queued"
+_ALL_STATES = *_COUNTED, "completed", "cancelled"
 
 
 class OpenRuns:
@@ -31,29 +32,38 @@ class OpenRuns:
         self._patience_s = patience_s
         self._lock = threading.Lock()
 
-    def refresh(self, viewer: Viewer, groups: Sequence[ActorsStatus]) -> None:
-        """Read the `card` anew, unless that is under way. Waits for at most `patience_s`."""
+    def refresh(self, viewer: Viewer, groups: Sequence[ActorsStatus], all_states: bool) -> None:
+        """Reload the `card`, unless that is in progress. Waits for at most `patience_s`.
+
+        With `all_states`, runs in the other states fill up a short table."""
         if self._lock.acquire(blocking=False):
-            reading = threading.Thread(target=self._read, args=(viewer, groups), daemon=True)
+            reading = threading.Thread(
+                target=self._read, args=(viewer, groups, all_states), daemon=True
+            )
             reading.start()
             reading.join(self._patience_s)
 
-    def _read(self, viewer: Viewer, groups: Sequence[ActorsStatus]) -> None:
+    def _read(self, viewer: Viewer, groups: Sequence[ActorsStatus], all_states: bool) -> None:
         with suppress(Exception):  # the overview itself says what is wrong with the island
-            self.card = _card(viewer, groups)
+            self.card = _card(viewer, groups, all_states)
         self._lock.release()
 
 
-def _card(viewer: Viewer, groups: Sequence[ActorsStatus]) -> dict[str, Any] | None:
+def _card(
+    viewer: Viewer, groups: Sequence[ActorsStatus], all_states: bool
+) -> dict[str, Any] | None:
     counts = [
         link(f"{group.runs[state]:,} {state} in {group.name}", object=group.name, choice=state)
-        for state in _COUNTED
+        for state in (_ALL_STATES if all_states else _COUNTED)
         for group in groups
         if state in group.runs
     ]
     if not counts:
         return None
     rows = [row for state in _LISTED for row in _latest_rows(viewer, groups, state)]
+    for state in _ALL_STATES[len(_LISTED) :] if all_states else ():
+        if len(rows) < _ROWS_PER_STATE:
+            rows += _latest_rows(viewer, groups, state)[: _ROWS_PER_STATE - len(rows)]
     columns = ["Run", "Group", "Actor", *PROGRESS_COLUMNS]
     table = Table("Runs", columns, rows, "None is running, and none has failed.")
     return {"table": asdict(table), "counts": counts}

@@ -22,7 +22,7 @@ from paxos_ray.cli.ui.actor_links import ActorKey, actor_link, parse_key, run_li
 from paxos_ray.cli.ui.objects import Request
 from paxos_ray.cli.ui.run_family import family_tables
 from paxos_ray.cli.ui.run_search import FIELDS, filter_in
-from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Choice, Sheet, Table, code, error
+from paxos_ray.cli.ui.sheets import PAGE_ROWS, Cell, Choice, Offer, Sheet, Table, code, error
 
 if TYPE_CHECKING:
     from paxos_ray import RunHistory, RunStatus, RunStep
@@ -60,10 +60,7 @@ def runs_table(request: Request, counts: dict[str, int], before: int) -> Table:
         wanted = filter_in(request.choice, request.typed)
     except paxos_ray.InvalidArgument as problem:
         return replace(table, empty=f"This search is not valid: {texts.plain(str(problem))}.")
-    try:
-        runs, before = request.viewer.runs(request.name, wanted, before, PAGE_ROWS + 1)
-    except (paxos_ray.UnknownMethod, paxos_ray.InvalidArguments):  # 0.13 lacks some filters
-        return replace(table, empty="This search needs a newer paxos_ray: renew the island.")
+    runs, before = request.viewer.runs(request.name, wanted, before, PAGE_ROWS + 1)
     if len(runs) > PAGE_ROWS:
         runs = runs[:PAGE_ROWS]
         before = runs[-1].number
@@ -124,6 +121,7 @@ class RunSheets:
         end = run.changed if run.has_ended else max(now, run.changed)
         facts = {
             "State": run.state,
+            "Number": str(run.number),
             "Method": texts.plain(run.method),
             "Completed steps": f"{run.steps:,}",
             "Outputs": f"{run.outputs:,}",
@@ -136,7 +134,7 @@ class RunSheets:
         page = timeline.page_of(journal.rows, request.choice, request.search, start, now)
         family = request.viewer.family(request.name, run.key, id, PAGE_ROWS)
         tables = [*journal.tables, *family_tables(family, _TONES)]
-        return Sheet(texts.plain(id), "run", facts, tables, page)
+        return Sheet(texts.plain(id), "run", facts, tables, page, _offers(run))
 
     def _journal(self, request: Request, key: ActorKey, id: str) -> _Journal:
         viewer, group, last = request.viewer, request.name, self._last
@@ -150,6 +148,13 @@ class RunSheets:
         rows, tables = timeline.rows_of(history), [_outcome(group, history), _totals(history.steps)]
         self._last = last = _Journal(source, time.monotonic(), history.status, rows, tables)
         return last
+
+
+def _offers(run: RunStatus) -> list[Offer]:
+    offers = [Offer("retry", "Retry")] if run.state in ("failed", "paused") else []
+    if not run.has_ended:
+        offers += [Offer("signal", "Send signal", needs_input=True), Offer("cancel", "Cancel run")]
+    return offers
 
 
 def _outcome(group: str, history: RunHistory) -> Table:

@@ -13,6 +13,7 @@ import secrets
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.resources import files
@@ -41,6 +42,24 @@ _CONTENT_TYPES = {
     "js": "text/javascript; charset=utf-8",
     "svg": "image/svg+xml",
 }
+
+_MAX_BODY_BYTES = 1 << 20
+_WRONG_HOST = "open this page at 127.0.0.1 or localhost, from another machine through a tunnel"
+_WRONG_TOKEN = "use the whole address that paxos-ray ui has printed, with its token"
+
+
+@dataclass(frozen=True)
+class Post:
+    """An endpoint that only accepts a same-origin POST, with its parameters in a JSON object.
+
+    The token goes in a header. A form cannot set one, and another site's script would need a CORS
+    preflight, which this server never grants."""
+
+    function: Callable[..., Any]
+
+    def __call__(self, /, **parameters: str) -> Any:
+        """Call the endpoint's function."""
+        return self.function(**parameters)
 
 
 class PageServer(ThreadingHTTPServer):
@@ -95,22 +114,51 @@ class _Handler(BaseHTTPRequestHandler):
         query = dict(parse_qsl(url.query, keep_blank_values=True))
         has_token = hmac.compare_digest(query.pop("token", "").encode(), self.server.token.encode())
         if not _LOOPBACK.fullmatch(self.headers.get("Host", "")):
-            reason = (
-                "open this page at 127.0.0.1 or localhost, from another machine through a tunnel"
-            )
-            self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
+            self._send_json(HTTPStatus.FORBIDDEN, {"error": _WRONG_HOST})
         elif url.path in self.server.files:
             self._send_file(url.path)
         elif not has_token:
-            reason = "use the whole address that paxos-ray ui has printed, with its token"
-            self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
+            self._send_json(HTTPStatus.FORBIDDEN, {"error": _WRONG_TOKEN})
         elif url.path == "/":
             self._send_file(f"/static/{self.server.page}")
             self.server.opened.set()
         elif (endpoint := self.server.endpoints.get(url.path[1:])) is None:
             self._send_json(HTTPStatus.NOT_FOUND, {"error": f"there is no {url.path}"})
+        elif isinstance(endpoint, Post):
+            self._send_json(HTTPStatus.METHOD_NOT_ALLOWED, {"error": f"{url.path} needs a POST"})
         else:
             self._call(endpoint, query)
+
+    def do_POST(self) -> None:
+        """Handle a request to a `Post` endpoint."""
+        endpoint = self.server.endpoints.get(self.path[1:])
+        if reason := self._why_post_is_forbidden():
+            self._send_json(HTTPStatus.FORBIDDEN, {"error": reason})
+        elif not isinstance(endpoint, Post):
+            self._send_json(HTTPStatus.NOT_FOUND, {"error": f"cannot POST to {self.path}"})
+        else:
+            self._call(lambda: endpoint(**self._read_parameters()), {})
+
+    def _why_post_is_forbidden(self) -> str | None:
+        host = self.headers.get("Host", "")
+        if not _LOOPBACK.fullmatch(host):
+            return _WRONG_HOST
+        authorization = self.headers.get("Authorization", "")
+        if not hmac.compare_digest(authorization.encode(), f"Bearer {self.server.token}".encode()):
+            return _WRONG_TOKEN
+        is_own_origin = self.headers.get("Origin") in (None, f"http://{host}")
+        if not is_own_origin or self.headers.get("Sec-Fetch-Site") not in (None, "same-origin"):
+            return "other sites may not use this server"
+        return None
+
+    def _read_parameters(self) -> dict[str, str]:
+        length = int(self.headers.get("Content-Length", "0"))
+        if not 0 <= length <= _MAX_BODY_BYTES:
+            raise ValueError(f"a request may contain at most {_MAX_BODY_BYTES:,} bytes")
+        body = json.loads(self.rfile.read(length))
+        if not isinstance(body, dict) or not all(isinstance(value, str) for value in body.values()):
+            raise ValueError("the body must be a JSON object of strings")
+        return body
 
     def _call(self, endpoint: Callable[..., Any], query: dict[str, str]) -> None:
         try:

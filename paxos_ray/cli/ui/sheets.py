@@ -18,7 +18,7 @@ MAX_PARAMETER_LENGTH = 2_000
 Cell = str | dict[str, Any]
 """A text; or `{"text": …, "link": parameters of another view}`; or `{"code": …}`. Long code is
 folded behind its beginning or its `summary`, unless it is marked as `whole`. A `text` with a `tone`
-is a badge."""
+is a badge, and `{"offer": …}` is a button."""
 
 
 class Choice(NamedTuple):
@@ -39,6 +39,18 @@ class Field(NamedTuple):
 
 
 @dataclass(frozen=True)
+class Offer:
+    """An action that applies to a sheet's run, or to its dead `message` (empty for all of them).
+
+    If the action `needs_input`, it has no complete command until the user fills in its dialog."""
+
+    action: str
+    label: str
+    message: str = ""
+    needs_input: bool = False
+
+
+@dataclass(frozen=True)
 class Table:
     """A table. It shows the sentence `empty` if it has no rows.
 
@@ -56,6 +68,7 @@ class Table:
     next: str | None = None
     choices: list[Choice] = field(default_factory=list)
     fields: list[Field] = field(default_factory=list)
+    offers: list[Offer] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -68,6 +81,7 @@ class Sheet:
     facts: dict[str, str]
     tables: list[Table] = field(default_factory=list)
     timeline: dict[str, Any] | None = None
+    offers: list[Offer] = field(default_factory=list)
 
 
 def code(value: Any) -> Cell:

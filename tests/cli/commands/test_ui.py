@@ -13,6 +13,6 @@ def test_a_package_with_the_name_of_the_island_is_no_recording(program, tmp_path
     served = []
     monkeypatch.setattr(ui.cluster, "running", nullcontext)
     monkeypatch.setattr(ui.secret, "attach", lambda name: SimpleNamespace(name=name))
-    monkeypatch.setattr(ui, "_serve_live", lambda names, port: served.extend(names()))
+    monkeypatch.setattr(ui, "_serve_live", lambda names, *_: served.extend(names()))
     ran = program("ui", "shop")
     assert (ran.code, served) == (0, ["shop"]), ran.err

@@ -23,6 +23,7 @@ class Keys:
     BACKSPACE = "\ue003"
     TAB = "\ue004"
     ENTER = "\ue007"
+    ESCAPE = "\ue00c"
     END = "\ue010"
     HOME = "\ue011"
     RIGHT = "\ue014"

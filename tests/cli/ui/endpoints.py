@@ -37,6 +37,8 @@ class Page:
 
 def rows_of(table: Any) -> list[list[str]]:
     def text(cell: Any) -> str:
+        if type(cell) is dict and "offer" in cell:
+            return cell["offer"]["label"]
         return (
             cell if type(cell) is str else cell.get("summary") or cell.get("text") or cell["code"]
         )

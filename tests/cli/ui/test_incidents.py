@@ -43,7 +43,9 @@ def test_a_failure_after_a_return_is_another_incident() -> None:
 @pytest.mark.parametrize("kind", ["deputy", "quorum_lost"])
 def test_health_ends_an_incident_that_has_no_other_ending(kind: str) -> None:
     trouble = event(kind, "Trouble.", severity="warning")
-    assert told([trouble, event("healthy"), trouble]) == ["Trouble. That is over.", "Trouble."]
+    events = [trouble, event("healthy", time=NOW), trouble]
+    assert told(events) == ["Trouble.", "Trouble."]
+    assert [incident.resolved_at for incident in incidents_in(events)] == [NOW, None]
 
 
 def test_the_loss_of_the_coordinator_ends_with_its_restart() -> None:

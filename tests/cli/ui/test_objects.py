@@ -148,7 +148,7 @@ def test_actors_and_their_messages_are_shown_without_running_their_code(
     monkeypatch.setattr(Parcel, "is_watched", True)
     assert page.rows("carts", "Actors", search="7") == [["7", "integer"], ["'7'", "text"]]
     assert page.rows("carts", "Dead messages") == [
-        ["1", "7", "refuse(Parcel(weight=4))", "2", "ValueError: too heavy"]
+        ["1", "7", "refuse(Parcel(weight=4))", "2", "ValueError: too heavy", "Retry"]
     ]
     waiting = ["refuse(parcel=Parcel(weight=5))", "1"]
     assert page.rows("carts", "Waiting messages") == [["'7'", *waiting]]

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from paxos_ray.cli.ui.server import PageServer
+from paxos_ray.cli.ui.server import PageServer, Post
 from tests.cli.ui.browsing import LIMIT_S, ask
 
 
@@ -48,6 +48,39 @@ def test_only_static_files_are_served(server: PageServer) -> None:
     refusal(f"{root}static/dom.js", 403, Host="example.org")
     for path in ("static/../server.py", "static/", "server.py"):
         refusal(f"{root}{path}?token={server.token}", 404)
+
+
+def test_a_post_needs_the_token_in_a_header_and_the_same_origin() -> None:
+    def status(headers: dict[str, str], body: bytes = b'{"n": "1"}', path: str = "act") -> int:
+        request = urllib.request.Request(f"{origin}/{path}", body, headers)
+        try:
+            response = urllib.request.urlopen(request, timeout=LIMIT_S)
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            return int(response.status)
+
+    calls: list[dict[str, str]] = []
+    endpoints = {"act": Post(lambda **parameters: calls.append(parameters)), "read": dict}
+    with PageServer("index.html", endpoints).in_background() as server:
+        origin = server.url.partition("/?")[0]
+        valid = {"Authorization": f"Bearer {server.token}", "Origin": origin}
+        for header, value in [
+            ("Authorization", "Bearer wrong"),
+            ("Origin", "http://127.0.0.1:1"),
+            ("Origin", "null"),
+            ("Sec-Fetch-Site", "same-site"),
+        ]:
+            assert status({**valid, header: value}) == 403
+        assert status({**valid, "Host": "example.org", "Origin": "http://example.org"}) == 403
+        assert status({}, path=f"act?token={server.token}") == 403
+        refusal(f"{origin}/act?token={server.token}", 405)
+        assert status(valid, path="read") == 404
+        assert {status(valid, body) for body in (b"{", b"[]", b'{"n": 1}')} == {400}
+        assert status({**valid, "Content-Length": "9999999"}) == 400
+        assert calls == []
+        assert status(valid) == 200
+        assert calls == [{"n": "1"}]
 
 
 def test_invalid_parameters_are_refused(server: PageServer) -> None:

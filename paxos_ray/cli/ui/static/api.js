@@ -6,12 +6,25 @@ const token = new URLSearchParams(location.search).get("token") ?? "";
 export class Disconnected extends Error {}
 
 /** The reply of an endpoint. Throws `Disconnected`, or an `Error` with the server's message. */
-export async function ask(path, parameters = {}) {
-  const query = new URLSearchParams({ ...parameters, token });
+export function ask(path, parameters = {}) {
+  return request(`${path}?${new URLSearchParams({ ...parameters, token })}`);
+}
+
+/** The reply of a POST endpoint. Throws the same errors as `ask`. */
+export function post(path, parameters) {
+  return request(path, {
+    method: "POST",
+    headers: { Authorization: `Bearer ${token}`, "Content-Type": "application/json" },
+    referrerPolicy: "origin", // with the page's "no-referrer", a browser may send `Origin: null`
+    body: JSON.stringify(parameters),
+  });
+}
+
+async function request(url, options) {
   let response;
   let reply;
   try {
-    response = await fetch(`${path}?${query}`);
+    response = await fetch(url, options);
     reply = await response.json();
   } catch {
     throw new Disconnected("paxos-ray ui does not answer");

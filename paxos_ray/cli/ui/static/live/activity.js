@@ -1,4 +1,4 @@
-// The card with the four charts. They share one cursor, which the pointer or the arrow keys move.
+// The card with the charts. They share one cursor, which the pointer or the arrow keys move.
 
 import { html } from "../dom.js";
 import { chart } from "./chart.js";
@@ -22,6 +22,7 @@ const CHARTS = [
   {
     title: "Lag of the slowest replica, in entries",
     series: { lag: "behind" },
+    needsReplicas: true,
     format: number,
     floor: 10,
   },
@@ -55,7 +56,8 @@ export function activity(island, route, redraw) {
     point(samples[Math.max(0, target[event.key])]?.time ?? null);
   };
 
-  const figures = CHARTS.map(({ title, series, format, floor }) => {
+  const charts = CHARTS.filter(({ needsReplicas }) => !(needsReplicas && island.is_embedded));
+  const figures = charts.map(({ title, series, format, floor }) => {
     const fields = Object.keys(series);
     const plot = { samples, series: fields, format, floor, start, end, incidents, events, cursor };
     return html(

@@ -80,7 +80,7 @@ function draw() {
       "div",
       { class: "heading", "data-key": "heading" },
       html("h1", { tabindex: -1 }, html("bdi", {}, title)),
-      island && viewOf(route) !== overview && healthBadge(island.health),
+      island && (viewOf(route) !== overview || island.is_embedded) && healthBadge(island.health),
       island && html("p", { class: "muted" }, island.summary),
       route.island && tabs(route),
     ),
@@ -128,8 +128,10 @@ function problem(error, data) {
 }
 
 addEventListener("hashchange", navigate);
+addEventListener("acted", refresh);
 document.addEventListener("visibilitychange", () => state.paused || document.hidden || refresh());
 addEventListener("keydown", (event) => {
+  if (document.querySelector("dialog")) return;
   const field = main.querySelector("input:not(:focus)");
   if (event.key !== "/" || !field || event.ctrlKey || event.metaKey) return;
   event.preventDefault();

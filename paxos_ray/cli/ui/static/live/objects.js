@@ -2,6 +2,7 @@
 
 import { ask } from "../api.js";
 import { html } from "../dom.js";
+import { actionButton, actionButtons, commandList } from "./actions.js";
 import { number } from "./format.js";
 import { currentRoute, href, replaceRoute } from "./route.js";
 import { prose } from "./symbols.js";
@@ -71,15 +72,19 @@ export const sheetView = {
     return ask("sheet", { island, object, search, start, dead, before, choice, ...part, ...typed });
   },
 
-  draw({ sheet: { title, kind, facts, tables, timeline }, parent }, route) {
+  draw({ sheet: { title, kind, facts, tables, timeline, offers }, parent, commands }, route) {
     const isRun = route.view === "runs";
     const list = { island: route.island, view: isRun ? "runs" : "objects" };
     const up = (label, link) => [html("a", { href: href(link) }, html("bdi", {}, label)), " / "];
-    const cards = cardsOf(tables, route);
+    const cards = cardsOf(tables, route, commands);
     if (timeline) {
       const filters = filter("Rows", timeline.choices, route, "choice", "from");
       const search = searchField("Search by name or label", route);
       cards.splice(2, 0, timelineCard(timeline, route, search, filters));
+    }
+    if (commands && offers.length > 0) {
+      const content = [html("h2", {}, "Commands"), commandList(offers, commands, route)];
+      cards.splice(1, 0, html("section", { class: "card", "data-key": "Commands" }, content));
     }
     return [
       html(
@@ -89,6 +94,7 @@ export const sheetView = {
         parent && up(parent, { ...list, object: route.object }),
         html("h2", {}, html("bdi", {}, title)),
         kind && html("span", { class: "badge accent" }, kind),
+        !commands && actionButtons(offers, route),
       ),
       html(
         "dl",
@@ -107,9 +113,9 @@ function typedIn(route) {
   return Object.fromEntries(RUN_FIELDS.map((name) => [name, route[name] ?? ""]));
 }
 
-function cardsOf(tables, route) {
+function cardsOf(tables, route, commands) {
   return tables.map((each) =>
-    table(each, route, filter(each.title, each.choices, route, "choice", each.cursor)),
+    table(each, route, filter(each.title, each.choices, route, "choice", each.cursor), commands),
   );
 }
 
@@ -156,15 +162,19 @@ function filter(name, choices, route, parameter, cursor) {
   return links.length > 0 && html("nav", { class: "choices", "aria-label": name }, links);
 }
 
-/** The card of a table of the server, with an element above its rows. */
-export function table(content, route, filters) {
-  const { title, columns, rows, empty, note, search, cursor, next } = content;
+/** A table's card, with `filters` above its rows. Only a read-only page has `commands`. */
+export function table(content, route, filters, commands) {
+  const { title, columns, rows, empty, note, search, cursor, next, offers } = content;
+  const draw = (item) =>
+    item.offer
+      ? actionButton(item.offer, route, commands ? "Show command…" : undefined)
+      : cell(item, route);
   const head = columns.map((column) => html("th", { scope: "col" }, column));
   const body = rows.map((row) =>
     html(
       "tr",
       { "data-key": JSON.stringify(row[0]) },
-      row.map((each, index) => html("td", { "data-label": columns[index] }, cell(each, route))),
+      row.map((each, index) => html("td", { "data-label": columns[index] }, draw(each))),
     ),
   );
   const parts = [html("thead", {}, html("tr", {}, head)), html("tbody", {}, body)];
@@ -175,7 +185,13 @@ export function table(content, route, filters) {
   return html(
     "section",
     { class: "card", "data-key": title },
-    html("header", {}, html("h2", {}, title), search ? searchField(search, route) : null),
+    html(
+      "header",
+      {},
+      html("h2", {}, title),
+      search ? searchField(search, route) : null,
+      !commands && actionButtons(offers, route),
+    ),
     filterFields(content, route),
     filters,
     note ? html("p", { class: "muted note" }, prose(note)) : null,
@@ -183,6 +199,7 @@ export function table(content, route, filters) {
       ? html("div", { class: "scrolling" }, html("table", {}, parts))
       : html("p", { class: "muted" }, empty),
     pages.some(Boolean) && html("nav", { class: "pages", "aria-label": `Pages: ${title}` }, pages),
+    commands && commandList(offers, commands, route),
   );
 }
 

@@ -1,5 +1,5 @@
 // The first view of an island. It begins with three answers: how the island is now, what happened,
-// and whether anything was lost.
+// and whether anything was lost. An embedded island shows its runs first, and no replicas.
 
 import { ask } from "../api.js";
 import { html } from "../dom.js";
@@ -28,31 +28,49 @@ export const overview = {
     const health = HEALTH[island.health];
     const present = answer("Right now", health, health.word, island.reason);
     if (island.seen_at === null) return present;
-    const { verdict, title, text } = island.safety;
-    return [
-      html(
-        "div",
-        { class: "answers" },
-        present,
-        recapCard(island),
-        answer("Was anything lost?", SAFETY[verdict], title, text),
-      ),
-      html(
-        "div",
-        { class: "notices" },
-        island.alarms.map((alarm) => notice("warning", prose(alarm))),
-      ),
-      island.runs && runsCard(island.runs, route),
-      html(
-        "div",
-        { class: "details" },
-        picture(island),
-        activity(island, route, redraw),
-        latestEvents(island),
-      ),
-    ];
+    const { archive, safety } = island;
+    const { verdict, title, text } = archive ?? safety;
+    const answers = html(
+      "div",
+      { class: "answers", "data-key": "answers" },
+      present,
+      recapCard(island),
+      answer(archive ? "Archive" : "Was anything lost?", SAFETY[verdict], title, text),
+    );
+    const notices = html(
+      "div",
+      { class: "notices", "data-key": "notices" },
+      archive && safety.verdict !== "safe" && lossNotice(safety),
+      island.alarms.map((alarm) => notice("warning", prose(alarm))),
+    );
+    const runs = island.runs && runsCard(island.runs, route);
+    const details = html(
+      "div",
+      { class: island.is_embedded ? "details embedded" : "details" },
+      island.is_embedded ? resourcesCard(island) : picture(island),
+      activity(island, route, redraw),
+      latestEvents(island),
+    );
+    return island.is_embedded
+      ? [runs, answers, notices, details]
+      : [answers, notices, runs, details];
   },
 };
+
+function lossNotice({ verdict, title, text }) {
+  const lead = html("strong", {}, `Was anything lost? ${title}. `);
+  return notice(SAFETY[verdict].tone, lead, prose(text));
+}
+
+function resourcesCard({ nodes, underway }) {
+  const lines = [...nodes.flatMap(({ usage }) => usage), ...underway];
+  return html(
+    "section",
+    { class: "card resources" },
+    html("header", {}, html("h2", {}, "Resources")),
+    lines.map((line) => html("p", {}, prose(line))),
+  );
+}
 
 function runsCard({ table: runs, counts }, route) {
   const links = counts.map((each) => cell(each, route));
@@ -69,26 +87,37 @@ function answer(question, { tone, shape }, word, explanation) {
   );
 }
 
+function incidentItem(incident, now) {
+  const { number, title, member, time, outcome, resolved_at: resolvedAt } = incident;
+  const summary = resolvedAt && html("summary", {}, `From ${clock(time)} to ${clock(resolvedAt)}`);
+  return html(
+    "li",
+    { class: resolvedAt && "resolved", "data-key": number },
+    incidentNumber(incident),
+    html(
+      "p",
+      {},
+      resolvedAt && html("span", { class: "badge good" }, icon("check"), "Resolved"),
+      html("strong", {}, title),
+      " ",
+      member && html("span", { class: "badge neutral" }, member),
+    ),
+    html("time", { title: clock(resolvedAt ?? time) }, ago(resolvedAt ?? time, now)),
+    outcome
+      ? html(resolvedAt ? "details" : "p", { class: "outcome" }, summary, prose(outcome))
+      : null,
+  );
+}
+
 function recapCard({ id, incidents, now }) {
+  // A resolved incident must not displace one that is still open.
+  const shown = incidents
+    .toSorted((a, b) => Boolean(b.resolved_at) - Boolean(a.resolved_at))
+    .slice(-SHOWN_INCIDENTS);
   const items = incidents
-    .slice(-SHOWN_INCIDENTS)
-    .map((incident) =>
-      html(
-        "li",
-        { "data-key": incident.number },
-        incidentNumber(incident),
-        html(
-          "p",
-          {},
-          html("strong", {}, incident.title),
-          " ",
-          incident.member && html("span", { class: "badge neutral" }, incident.member),
-        ),
-        html("time", { title: clock(incident.time) }, ago(incident.time, now)),
-        html("p", { class: "outcome" }, incident.outcome),
-      ),
-    );
-  const earlier = incidents.length - items.length;
+    .filter((incident) => shown.includes(incident))
+    .map((incident) => incidentItem(incident, now));
+  const others = incidents.length - items.length;
   const link = href({ island: id, view: "events" });
   return html(
     "section",
@@ -97,7 +126,7 @@ function recapCard({ id, incidents, now }) {
       "header",
       {},
       html("h2", {}, "What happened"),
-      earlier > 0 && html("a", { href: link }, count(earlier, "earlier incident")),
+      others > 0 && html("a", { href: link }, count(others, "more incident")),
     ),
     items.length > 0
       ? html("ol", {}, items)

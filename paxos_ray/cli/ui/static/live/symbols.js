@@ -63,6 +63,6 @@ export function prose(text) {
 
 /** A line with a problem or a remark. */
 export function notice(tone, ...content) {
-  const shape = tone === "neutral" ? "info" : "warning";
+  const shape = { neutral: "info", good: "check" }[tone] ?? "warning";
   return html("p", { class: `notice ${tone}` }, icon(shape), html("span", {}, content));
 }

@@ -1,0 +1,342 @@
+"""The live page's actions. Each has a confirmation dialog, a command and an effect.
+
+An action's fields are its target and its dialog's inputs. Inputs are strings, as in an HTML form:
+an unchecked box is empty.
+"""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from typing_extensions import override
+
+from paxos_ray.cli.commands import interventions
+from paxos_ray.cli.commands.actor_lookup import KeyType, type_of
+from paxos_ray.cli.options import TIMEOUT_S
+from paxos_ray.cli.ui import texts
+from paxos_ray.cli.ui.actor_links import parse_key
+from paxos_ray.cli.ui.command_lines import command_line
+
+if TYPE_CHECKING:
+    from paxos_ray import Island, Run, RunStep
+
+_MAX_LISTED_STEPS = 500
+_NEW_KEYS = {"": None, "--new-keys": True, "--same-keys": False}
+_AWAITED_SIGNAL = re.compile(r"the signal '([^'\\]+)'")
+
+
+@dataclass(frozen=True)
+class Input:
+    """A dialog input. It is shown only while the input that it `depends_on` has a value."""
+
+    name: str
+    label: str
+    kind: Literal["text", "checkbox", "select"]
+    hint: str = ""
+    value: str = ""
+    options: Sequence[tuple[str, str]] = ()
+    depends_on: str = ""
+
+
+@dataclass(frozen=True)
+class Dialog:
+    """A confirmation dialog. Its `title` also labels the button that confirms."""
+
+    title: str
+    text: str
+    inputs: list[Input] = field(default_factory=list)
+    is_destructive: bool = False
+
+
+class Outcome(NamedTuple):
+    """The result of an action: a message for the user, and whether anything may have changed."""
+
+    message: str
+    has_effect: bool = True
+
+
+@dataclass(frozen=True, kw_only=True)
+class Action(ABC):
+    """An action on the group `object`. Repeated requests from one dialog share a `request_id`."""
+
+    island: str
+    object: str = ""
+    request_id: str = ""
+
+    @property
+    @abstractmethod
+    def target(self) -> str:
+        """The run or messages that the action affects, as shown in its dialog."""
+
+    @abstractmethod
+    def dialog(self, island: Island) -> Dialog:
+        """Build the confirmation dialog. Changes nothing."""
+
+    @abstractmethod
+    def command(self) -> str:
+        """Return the equivalent command."""
+
+    @abstractmethod
+    def describe(self, island: Island) -> str:
+        """Describe the action for its event.
+
+        Events outlive runs and erased actors, so the text contains no keys, run ids or inputs."""
+
+    @abstractmethod
+    def perform(self, island: Island) -> Outcome:
+        """Perform the action. Raises the same errors as its command."""
+
+    def preview(self) -> str:
+        """Validate the inputs and explain how they are interpreted, if that is not obvious."""
+        return ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _RunAction(Action):
+    key: str
+    run: str
+
+    @property
+    @override
+    def target(self) -> str:
+        return f"Run {self.run!r} of {self.object}[{parse_key(self.key)!r}]"
+
+    def _handle(self, island: Island) -> Run[Any]:
+        return island.actors(self.object).run(parse_key(self.key), self.run)
+
+    def _numbered(self, island: Island) -> str:
+        status = self._handle(island).status(timeout_s=TIMEOUT_S)
+        return f"run number {status.number} of {self.object}.{status.method}"
+
+    def _command(self, verb: str, options: list[str], *arguments: str) -> str:
+        key = parse_key(self.key)
+        if type_of(key) is not KeyType.TEXT:
+            options = [*options, "--key-type", type_of(key)]
+        names = [self.island, self.object, str(key), self.run]
+        return command_line(f"runs {verb}", [*names, *arguments], options)
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Retry(_RunAction):
+    from_step: str = ""
+    keys: str = ""
+    keep_version: str = ""
+
+    @override
+    def dialog(self, island: Island) -> Dialog:
+        run = self._handle(island)
+        history = run.history()
+        inputs = []
+        if history.status.state == "failed" and history.steps:
+            inputs += _from_step_inputs(history.steps)
+        if interventions.may_move(run):
+            hint = interventions.MAY_MOVE.format("The run")
+            inputs.append(Input("keep_version", "Keep the pinned code", "checkbox", hint))
+        text = "The run resumes with the current code."
+        if history.status.is_pinned:
+            text = "The run is pinned. By default, it moves to the current code if that fits."
+        return Dialog("Retry run", text, inputs)
+
+    @override
+    def preview(self) -> str:
+        if self.keys not in _NEW_KEYS:
+            raise ValueError("keys must be --new-keys, --same-keys or empty")
+        if self.from_step:
+            return "This step and everything after it will run again, including completed steps."
+        return "Completed steps will not run again."
+
+    @override
+    def command(self) -> str:
+        options = ["--from-step", self.from_step] if self.from_step else []
+        if self.keys:
+            options.append(self.keys)
+        if self.keep_version:
+            options.append("--keep-version")
+        return self._command("retry", options)
+
+    @override
+    def describe(self, island: Island) -> str:
+        return f"retry {self._numbered(island)}{' from a step' if self.from_step else ''}"
+
+    @override
+    def perform(self, island: Island) -> Outcome:
+        _, message = interventions.retry_run(
+            self._handle(island),
+            self.from_step or None,
+            _NEW_KEYS[self.keys],
+            bool(self.keep_version),
+        )
+        return Outcome(message)
+
+
+def _from_step_inputs(steps: Sequence[RunStep]) -> list[Input]:
+    if len(steps) > _MAX_LISTED_STEPS:
+        hint = "A step's name or id. Leave it empty to resume where the run failed."
+        from_step = Input("from_step", "Start from", "text", hint)
+    else:
+        options = [("", "Where it failed")]
+        name_counts = Counter(step.name for step in steps)
+        for number, step in enumerate(steps, 1):
+            name = texts.plain(f"{step.name}: {step.label}" if step.label else step.name, 80)
+            value = step.name if name_counts[step.name] == 1 else step.id
+            options.append((texts.to_parameter(value), f"{number}. {name} ({step.state})"))
+        from_step = Input("from_step", "Start from", "select", options=options)
+    keys = Input(
+        "keys",
+        "Calls that failed steps already made",
+        "select",
+        "Repeat them only if the workflow undid them.",
+        options=[
+            ("", "Keep them, and list them in a warning"),
+            ("--same-keys", "Keep them"),
+            ("--new-keys", "Repeat them"),
+        ],
+        depends_on="from_step",
+    )
+    return [from_step, keys]
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Cancel(_RunAction):
+    force: str = ""
+    children: str = ""
+
+    @override
+    def dialog(self, island: Island) -> Dialog:
+        inputs = [
+            Input("children", "Also cancel its child runs and their children", "checkbox"),
+            Input("force", "Force", "checkbox", "Skips cleanup. Required for a paused run."),
+        ]
+        text = "A cancelled run cannot be resumed. The workflow may still take steps to clean up."
+        return Dialog("Cancel run", text, inputs, is_destructive=True)
+
+    @override
+    def command(self) -> str:
+        flags = {"--force": self.force, "--children": self.children}
+        return self._command("cancel", [flag for flag, is_set in flags.items() if is_set])
+
+    @override
+    def describe(self, island: Island) -> str:
+        verb = "forcibly cancel" if self.force else "cancel"
+        return f"{verb} {self._numbered(island)}{' and its children' if self.children else ''}"
+
+    @override
+    def perform(self, island: Island) -> Outcome:
+        was_open = self._handle(island).cancel(force=bool(self.force), children=bool(self.children))
+        # Cancelling an ended run still reaches its children and stops its handler's retries.
+        return Outcome("Cancellation requested." if was_open else "The run had already ended.")
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Signal(_RunAction):
+    signal: str = ""
+    value: str = ""
+    exact: str = ""
+
+    @override
+    def dialog(self, island: Island) -> Dialog:
+        status = self._handle(island).status(timeout_s=TIMEOUT_S)
+        awaited = _AWAITED_SIGNAL.findall(status.waits_for or "")
+        suggestion = awaited[0] if len(awaited) == 1 else ""
+        examples = 'For example `true`, `5`, `[1, "a"]`, or `{"map": {"a": 1}}` for a dict.'
+        inputs = [
+            Input("signal", "Signal name", "text", value=suggestion),
+            Input("value", "Value", "text"),
+            Input("exact", "Parse the value as JSON", "checkbox", examples, value="on"),
+        ]
+        text = f"The run is {texts.plain(interventions.state_text(status))}."
+        return Dialog("Send signal", text, inputs)
+
+    @override
+    def preview(self) -> str:
+        if not self.signal:
+            raise ValueError("enter the signal's name")
+        value = self._parsed_value()
+        kind = "" if value is None else f" ({type(value).__name__})"
+        return f"The run will receive {texts.literal(value, 200)}{kind}."
+
+    @override
+    def command(self) -> str:
+        if not self.value:
+            return self._command("signal", [], self.signal)
+        return self._command("signal", ["--exact"] if self.exact else [], self.signal, self.value)
+
+    @override
+    def describe(self, island: Island) -> str:
+        return f"send a signal to {self._numbered(island)}"
+
+    @override
+    def perform(self, island: Island) -> Outcome:
+        run = self._handle(island)
+        value = self._parsed_value()
+        key = self.request_id or None
+        return Outcome(interventions.send_signal(run, self.signal, value, key, TIMEOUT_S))
+
+    def _parsed_value(self) -> Any:
+        return interventions.parse_signal_value(self.value or None, bool(self.exact))
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Revive(Action):
+    message: str = ""
+
+    @property
+    @override
+    def target(self) -> str:
+        messages = f"Dead message {self.message}" if self.message else "All dead messages"
+        return f"{messages} to {self.object or 'objects'}"
+
+    @override
+    def dialog(self, island: Island) -> Dialog:
+        if self.message:
+            return Dialog("Retry message", "The message will be delivered again.")
+        text = "Every dead message will be delivered again, including any not shown on this page."
+        return Dialog("Retry all messages", text)
+
+    @override
+    def command(self) -> str:
+        arguments = [self.island, self.message] if self.message else [self.island]
+        options = ["--actors", self.object] if self.object else []
+        return command_line("messages revive", arguments, options)
+
+    @override
+    def describe(self, island: Island) -> str:
+        return f"retry {self.target[0].lower()}{self.target[1:]}"
+
+    @override
+    def perform(self, island: Island) -> Outcome:
+        group = self.object or None
+        id = int(self.message) if self.message else None
+        messages = island.messages if group is None else island.actors(group)
+        count = interventions.revive_messages(self.island, group, messages, id)
+        interventions.check_message_found(id, count, group)
+        return Outcome(f"Queued {texts.count(count, 'message')} for delivery.", count > 0)
+
+
+_ACTIONS: dict[str, type[Action]] = {
+    "retry": _Retry,
+    "cancel": _Cancel,
+    "signal": _Signal,
+    "revive": _Revive,
+}
+
+
+def parse_action(action: str, **parameters: str) -> Action:
+    """Build an action from request parameters. Raises `LookupError` or `TypeError`."""
+    if action not in _ACTIONS:
+        raise LookupError(f"there is no action {action!r}")
+    fields = {name: texts.from_parameter(value) for name, value in parameters.items()}
+    return _ACTIONS[action](**fields)
+
+
+def command_of(action: Action) -> str | None:
+    """Return the action's command, or None if a command line cannot carry its arguments."""
+    try:
+        return action.command()
+    except ValueError:
+        return None
