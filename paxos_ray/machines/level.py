@@ -290,6 +290,9 @@ class Feature:
     """A run accepts requests, which are signals with a reply."""
     FRAMED_BACKUPS: Final = 20
     """Backups and archives use format 3, which is compressed with zstd and can be encrypted."""
+    SCRUB: Final = 20
+    """Snapshots contain the position of the latest erasure, and all citizens overwrite the data
+    that they delete from their files."""
     JOINED_STARTS: Final = 20
     """A start can return the open run of its method instead of creating one."""
     MISSED_SCHEDULES: Final = 20

@@ -38,6 +38,8 @@ def connect(path: Path | None = None, wait_s: float = 5.0) -> apsw.Connection:
         raise StorageError(path or "SQLite", why) from None
     db = _open_without_hooks(":memory:" if path is None else path.absolute().as_uri(), _VFS)
     db.set_busy_timeout(int(wait_s * 1000))
+    # Always on: an erasure cannot find the older versions of rows in unused space.
+    db.execute("PRAGMA secure_delete = ON").fetchall()
     if path is not None:
         _paths[db] = path
     return db
