@@ -19,6 +19,7 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.storage.archives import layout as archive
 from paxos_ray.storage.archives.encrypted import check_encryption
 from paxos_ray.storage.archives.layout import ArchivedSpan
+from paxos_ray.storage.archives.unfinished import are_unfinished
 from paxos_ray.storage.archives.writer import TEST_PREFIX
 from paxos_ray.storage.backups.encryption import load_pyrage
 from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, filesystem_of
@@ -236,7 +237,7 @@ def check_archive(
 ) -> None:
     """Raise `StorageError` if this process cannot use the archive, or with `on_nodes` a node; or if
     it belongs to another island than the one with the cluster id `republic`. An island whose
-    `source` is this archive may continue it."""
+    `source` is this archive may continue it, and any restore may follow interrupted ones."""
     url = settings.archive
     if url is None:
         return
@@ -245,7 +246,7 @@ def check_archive(
     if folders and root_of(folders[-1].republic) != root_of(republic):
         if any(root_of(folder.republic) == root_of(republic) for folder in folders):
             raise _taken_over(url, folders[-1].island)
-        if source is None or not is_same(url_of(source), url):
+        if source is None or not (is_same(url_of(source), url) or are_unfinished(url, folders)):
             shown = redact_url(url)
             call = "restore(…, " if on_nodes else "embed(…, from_backup="
             raise StorageError(

@@ -31,6 +31,7 @@ from paxos_ray.island.backups.saved_state import SavedState
 from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S
 from paxos_ray.island.recovery import marker
 from paxos_ray.island.restart import await_names_released, list_unused_files
+from paxos_ray.storage.archives.unfinished import mark_unfinished
 from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.directory import delete_lock, delete_unfinished, mark_restore
 from paxos_ray.storage.inventory import is_unfinished
@@ -95,11 +96,11 @@ def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[N
     run_on_nodes(mark_restore, directory, False)
 
 
-def finish(
+def send_values(
     name: str, first: Member, folder: str, hold: bool | None, private_keys: PrivateKeys
 ) -> list[Content]:
-    """Give the first citizen the large values in `folder`, and have it store its state. Returns
-    the values that it got. `hold` is as for `restore`. Raises `StorageError`, `TimedOut`."""
+    """Give the first citizen the large values in `folder`, and return those that it received.
+    `hold` is as for `restore`. Raises `StorageError`, `TimedOut`."""
     sent = []
     try:
         _warn_of_pending(name, first.citizen.testify.remote(None).get(), hold)
@@ -111,16 +112,25 @@ def finish(
             for number, piece in enumerate(value.pieces()):
                 first.keep_piece(tuple(value.content), number, piece).get()
             sent.append(value.content)
-        first.citizen.finish_restore.remote().get()
     except CallFailed as error:
         raise _first_ended(name, error) from None
     return sent
 
 
-def archive_state(name: str, first: Member) -> None:
-    """Have the first citizen start the archive with its state. Raises `TimedOut`."""
+def finish(name: str, first: Member) -> None:
+    """Have the first citizen store its state. Raises `StorageError`, `TimedOut`."""
+    try:
+        first.citizen.finish_restore.remote().get()
+    except CallFailed as error:
+        raise _first_ended(name, error) from None
+
+
+def archive_state(name: str, first: Member, url: str, republic: str) -> None:
+    """Have the first citizen start the archive at `url` with its state. Call this before `finish`,
+    so that an interrupted upload can be repeated. Raises `TimedOut`."""
     try:
         with suppress(StorageError):  # the island retries, and raises an alarm
+            mark_unfinished(url, republic)
             first.citizen.archive.remote().get()
     except CallFailed as error:
         raise _first_ended(name, error) from None
