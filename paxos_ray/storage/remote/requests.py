@@ -26,6 +26,7 @@ _MAX_IDLE_S = 60.0  # firewalls silently drop idle connections
 _MAX_TRANSFER_S = 3600.0  # without reported progress, even if the store responds to probes
 _MIN_BYTES_PER_S = 10_000
 _POLL_INTERVAL_S = 1.0
+_SMALL_REQUESTS = "info", "rm_file", "call_s3"
 
 _REJECTIONS = FileNotFoundError, PermissionError, StorageError
 """Errors that a new connection would not fix."""
@@ -67,19 +68,26 @@ class Request:
         self.report_progress()
         if not self.is_async:
             return getattr(self.filesystem, method)(*args, **options)
-        return self.run(getattr(self.filesystem, f"_{method}")(*args, **options), sent_bytes)
+        coroutine = getattr(self.filesystem, f"_{method}")(*args, **options)
+        return self.run(coroutine, self._patience_s(method, sent_bytes))
 
-    def run(self, coroutine: Coroutine[Any, Any, T], sent_bytes: int | None = None) -> T:
+    def _patience_s(self, method: str, sent_bytes: int | None) -> float:
+        """How long a healthy call may go without reporting progress, beyond the timeout."""
+        reports_each_block = method == "get_file" and "s3" in self.protocols
+        if reports_each_block or method in _SMALL_REQUESTS:
+            return 0.0
+        if sent_bytes is None:
+            return _MAX_TRANSFER_S
+        return min(_MAX_TRANSFER_S, sent_bytes / _MIN_BYTES_PER_S)
+
+    def run(self, coroutine: Coroutine[Any, Any, T], patience_s: float = _MAX_TRANSFER_S) -> T:
         """Run a coroutine of an async filesystem, and cancel it if the caller gives up.
 
         These filesystems report progress only after many megabytes, if at all. To tell a slow
-        network from a hung store, a long operation is accompanied by small probe requests."""
+        network from a hung store, small probe requests count as progress for `patience_s`."""
         if self.is_abandoned:
             coroutine.close()
             raise _Abandoned
-        patience_s = _MAX_TRANSFER_S
-        if sent_bytes is not None:
-            patience_s = min(patience_s, sent_bytes / _MIN_BYTES_PER_S)
         loop = self.filesystem.loop
         result = asyncio.run_coroutine_threadsafe(coroutine, loop)
         probes = asyncio.run_coroutine_threadsafe(self._probe(patience_s), loop)
