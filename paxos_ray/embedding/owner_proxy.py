@@ -186,9 +186,10 @@ class OwnerProxy(IslandServer):
                 return pickle.loads(await response)
         return None
 
-    async def _wait_to_retry(self, address: Address | None) -> None:
-        """Pause after a failed attempt to connect. The owner may be in another container."""
-        while self._queue and self._queue[0].deadline.expired:
+    async def _wait_to_retry(self, address: Address | None, is_overdue: bool = False) -> None:
+        """Pause after a failed attempt to connect. The owner may be in another container. If it
+        `is_overdue`, all queued requests go back to their callers."""
+        while self._queue and (is_overdue or self._queue[0].deadline.expired):
             error = ProcessLost(f"the owner of island {self.name!r} is unreachable")
             self._loop.call_soon(self._queue.popleft().done, None, error)
         with volume_socket.requesting(self.directory, b"" if address is None else address.key):

@@ -20,6 +20,7 @@ from paxos_ray.client.outages import Outage, outages
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.descriptions import about_query, note_about
 from paxos_ray.durable.calling.port import ClientPort
+from paxos_ray.durable.calling.run_waiting import wake_run_waits
 from paxos_ray.embedding import owner_socket
 from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome, Request
 from paxos_ray.embedding.owner_proxy import RESPONSE_TIMEOUT_S, OwnerProxy
@@ -175,7 +176,8 @@ class WorkerProxy(OwnerProxy):
                 if is_overdue:
                     message = f"{outcome}. The call may still take effect"
                     self.client.interrupt(NoQuorum(message))
-                await self._wait_to_retry(address)
+                    wake_run_waits(self.client)  # the next round interrupts their reads
+                await self._wait_to_retry(address, is_overdue)
             raise self._error
         finally:
             outages.pop(self, None)
