@@ -338,8 +338,9 @@ class Island(IslandActors):
         The values of large maps go into a folder beside the file, or beside the target of a
         symbolic link. Its name is that of the file with `.values` added. It has every value that
         the backup refers to, even if its key was overwritten meanwhile. A later backup to the same
-        file writes only the values that are new or damaged. If a value exists but cannot be read,
-        the backup starts over until `timeout_s` has passed.
+        file writes only the values that are new or damaged, and deletes unused ones once it is
+        complete. It waits while another backup is using the folder. If a value exists but cannot be
+        read, the backup starts over until `timeout_s` has passed.
 
         `timeout_s` is how long to wait for a citizen that has the state, or for a store that does
         not respond, in seconds. A backup that makes progress can take longer. `progress` is as for
