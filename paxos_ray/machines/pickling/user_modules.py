@@ -28,12 +28,21 @@ def is_user_module(module: str | None) -> bool:
     """Whether a module is the user's own: neither part of Python, nor installed into site-packages,
     nor this package. The main program is the user's own, and so is a module that is not a file
     here. For code that is deployed from source, so is all of its application."""
-    if module is None or _is_user_module(module):
+    if module == "__mp_main__":
+        # Importing `multiprocessing` makes this name an alias of the main program, which may be
+        # installed. A script can take it over later, so the name alone is no key for the cache.
+        if _is_user_module(module, _spawned_main_file()):
+            return True
+    elif module is None or _is_user_module(module):
         return True
     if (application := current_application()) is not None and application.owns(module):
         return True
     included = _included_package.get()
     return included != "" and module.partition(".")[0] == included
+
+
+def _spawned_main_file() -> str | None:
+    return getattr(sys.modules.get("__mp_main__"), "__file__", None)
 
 
 _included_package: ContextVar[str] = ContextVar("paxos_ray included", default="")
@@ -55,7 +64,8 @@ def loaded_user_modules() -> Iterator[ModuleType]:
     """The user's own modules in this process, except for the main program. A top-level package
     stands for all of its modules, as it does in cloudpickle's registry."""
     application = current_application()
-    context = application and application.packages, _included_package.get()
+    packages = application and application.packages
+    context = packages, _included_package.get(), _spawned_main_file()
     for top, names in _user_packages(tuple(sys.modules.copy()), context).items():
         for name in names:
             module = sys.modules.get(name)
@@ -78,13 +88,13 @@ def _user_packages(names: tuple[str, ...], _context: object) -> dict[str, list[s
 
 
 @lru_cache(maxsize=32_768)  # more than the modules of a process, which are all asked in turn
-def _is_user_module(module: str) -> bool:
+def _is_user_module(module: str, file: str | None = None) -> bool:
     top = module.partition(".")[0]
     if module == "__main__":
         return True
     if is_on_every_node(top):
         return False
-    file = getattr(sys.modules.get(module), "__file__", None)
+    file = file or getattr(sys.modules.get(module), "__file__", None)
     if file is None:
         try:
             spec = find_spec(top)
