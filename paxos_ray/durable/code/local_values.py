@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final
 
+from paxos_ray.durable.code.mock_placeholders import reduce_autospec
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.pickling.by_name import named_member
@@ -89,7 +90,9 @@ def local_name(value: Any) -> Key | None:
 def reduce_deployed(value: Any) -> tuple[Any, ...] | None:
     """The `Reduce` for the code of a deployment."""
     name = local_name(value)
-    return reduce_fresh(value) if name is None else (named_member, name)
+    if name is not None:
+        return named_member, name
+    return reduce_autospec(value) or reduce_fresh(value)
 
 
 def lacks_local_values(code: Code) -> bool:
