@@ -20,6 +20,7 @@ if TYPE_CHECKING:  # `lazy` imports each of these when it is first used
     from paxos_ray.handles.objects import retire as retire
     from paxos_ray.handles.objects import upgrade as upgrade
     from paxos_ray.handles.queue import Queue as Queue
+    from paxos_ray.handles.retiring import retire_any as retire_any
     from paxos_ray.handles.sequence import Sequence as Sequence
     from paxos_ray.handles.set import Set as Set
     from paxos_ray.handles.shares import Share as Share

@@ -119,8 +119,8 @@ class IslandObjects:
         gets the object, which has the new class and the old attributes. It changes the object, or
         returns another one. Like a replicated method, it must be deterministic.
 
-        Declared fields are matched by name, and so are members of enums whose values are simple,
-        like numbers or strings. If a value or a waiting timer does not fit the new code, the
+        Declared fields are matched by name, and so are enum members, unless their values contain
+        functions or classes. If a value or a waiting timer does not fit the new code, the
         upgrade is refused with `InvalidClass`, which names it.
 
         A warning is logged if the object goes back to a former class, unless `downgrade` is set,
@@ -183,8 +183,16 @@ class IslandObjects:
         return handles.list_objects(self._client, seconds("timeout_s", timeout_s))
 
     def retire(self, name: str) -> None:
-        """Delete the object `name` and its state. Raises `UnknownObject`."""
-        handles.retire(self._client, name)
+        """Delete an object and its state.
+
+        Args:
+            name: The name of an object or a group of durable actors. If there is none, the large
+                map with this name is deleted, or else the share.
+
+        Raises:
+            UnknownObject: Nothing has this name. A large map exists only while it has keys.
+        """
+        handles.retire_any(self._client, name)
 
     def set_quota(self, quota_bytes: int | None, *, timeout_s: Duration = 30.0) -> None:
         """Limit the size of the island's state, or remove the limit with None.
@@ -249,7 +257,9 @@ class IslandObjects:
 
         Raises `ConfiguredOtherwise` if others have given another number of partitions; `TimedOut`,
         `NoQuorum`, `InvalidArgument`."""
-        assignments = self.map(f"share {text('the name of a share', name)}")
+        from paxos_ray.handles.shares import MAP_PREFIX  # most programs have no shares
+
+        assignments = self.map(MAP_PREFIX + text("the name of a share", name))
         return handles.Share(assignments, partitions, seconds("timeout_s", timeout_s))
 
     def lock(self, name: str) -> handles.Lock:

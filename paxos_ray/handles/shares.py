@@ -12,7 +12,7 @@ from zlib import crc32
 
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.handles.map import Map
-from paxos_ray.machines.errors import ConfiguredOtherwise, MachineError, NotHeld
+from paxos_ray.machines.errors import ConfiguredOtherwise, MachineError, NotHeld, WrongKind
 from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import InvalidArgument, IslandError, OutcomeUnknown, TimedOut
@@ -20,8 +20,19 @@ from paxos_ray.wire.errors import InvalidArgument, IslandError, OutcomeUnknown, 
 MAX_PARTITIONS = 4_096
 """The maximum number of partitions."""
 
+MAP_PREFIX = "share "
+"""A share is stored in the map whose name is this prefix and the share's name."""
+
 _COUNT_KEY, _MEMBER_PREFIX, _PARTITION_PREFIX = "partitions", "member ", "partition "
 _REBALANCE_INTERVAL_S = 60.0  # for a process without a partition, if the map does not change
+
+
+def is_share(map: Map, timeout_s: float) -> bool:
+    """Whether a map stores a share, rather than a user's data under a similar name."""
+    try:
+        return map.contains(_COUNT_KEY, timeout_s=timeout_s)
+    except WrongKind:
+        return False
 
 
 class Share:
