@@ -30,6 +30,7 @@ from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
+from paxos_ray.handles.outdated_values import COMPARISONS, Comparison
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import Context, Operation, Standard
@@ -314,7 +315,12 @@ class _TypedCall(StandardCall[P, R]):
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         args = self._machine_method.in_order(args, kwargs)
         method, plain, self._decode = self._machine_method.encode(self._value_type, args)
-        return StandardCall(self._client, self._object, method)._operation(plain, {})  # noqa: SLF001
+        call = StandardCall(self._client, self._object, method)
+        operation, level = call._operation(plain, {})  # noqa: SLF001
+        if method.wire_name in COMPARISONS and not in_replicated_method():
+            comparison = Comparison(self._client, operation, self._value_type, self._decode)
+            self._decode = comparison.decode
+        return operation, level
 
     def _send(self, *arguments: Any) -> Response[R]:
         return DecodedResponse(super()._send(*arguments), self._decode)

@@ -1,0 +1,154 @@
+"""Warns when a set or map compares values that an earlier version of their type stored.
+
+The island compares stored forms. Once a model has a new field with a default, an old value reads
+as equal to a new one but is stored differently. The result of a comparison does not show that, so
+a process occasionally reads the stored values: a set's oldest members, or a map's compared keys.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.response import Response
+from paxos_ray.handles.typed import Convert
+from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.values.digest import same
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import PaxosError
+
+if TYPE_CHECKING:
+    from paxos_ray.handles.value_type import ValueType
+
+log = logging.getLogger("paxos_ray")
+
+COMPARISONS: Final = frozenset(
+    (
+        *("set.add", "set.add_many", "set.contains", "set.remove", "set.remove_many"),
+        *("map.compare_and_set", "map.transaction"),
+    )
+)
+"""The methods that compare an argument with stored values."""
+
+_SAMPLE_VALUES: Final = 20
+_SAMPLE_BYTES: Final = 64 << 10
+_READ_TIMEOUT_S: Final = 0.5
+_CHECK_INTERVAL_S: Final = {"set": 60.0, "map": 1.0}  # a map's next comparison has another key
+
+_WARNING: Final = (
+    "the {kind} {name!r} contains values stored by an earlier version of {of}, such as one with "
+    "fewer fields. They do not compare equal to current values. Rewrite them once, while nothing "
+    "else uses the {kind}:\n"
+    "typed = island.{kind}({name!r}, of={of})\n"
+)
+_REWRITE: Final = {
+    "set": (
+        "plain = island.set({name!r})\n"
+        "for old, new in list(zip(plain.scan(), typed.scan())):\n"
+        "    plain.remove(old)\n"
+        "    typed.add(new)"
+    ),
+    "map": (
+        "for key, value, _ in typed.scan():\n"
+        "    typed.put(key, value)  # also pass ttl_ms if the key expires"
+    ),
+}
+
+
+@dataclass
+class _Checks:
+    """This process's checks of one object with one type."""
+
+    pause: Deadline | None = None
+    has_warned: bool = False
+
+
+@lru_cache(maxsize=4096)
+def _checks_of(_island: str, _name: str, _type: object) -> _Checks:
+    return _Checks()
+
+
+class Comparison:
+    """A call of one of the `COMPARISONS`, whose result is converted by `decode`."""
+
+    def __init__(
+        self, client: Client, operation: Operation, value_type: ValueType, decode: Convert
+    ) -> None:
+        self._client = client
+        self._name, method, self._arguments = operation
+        self._kind, _, self._method = method.partition(".")
+        self._type = value_type
+        self._decode = decode
+        version = value_type.of if isinstance(value_type.of, type) else value_type.name
+        self._checks = _checks_of(client.island, self._name, version)
+
+    def decode(self, result: Any) -> Any:
+        """Convert the call's result, and check the stored values if that is due."""
+        checks = self._checks
+        if not checks.has_warned and (checks.pause is None or checks.pause.expired):
+            deadline = Deadline(_READ_TIMEOUT_S)
+            for query in islice(self._queries(result), _SAMPLE_VALUES):
+                checks.pause = Deadline(_CHECK_INTERVAL_S[self._kind])
+                with suppress(PaxosError):  # the check is only advice
+                    self._read(query, deadline)
+        return self._decode(result)
+
+    def _queries(self, result: Any) -> Iterator[Operation]:
+        if self._kind == "map":
+            for key, value in self._compared_entries(result):
+                if _may_have_fields(value):
+                    yield self._name, "map.entry", (key,)
+            return
+        values = self._arguments[0] if self._method.endswith("_many") else self._arguments
+        if any(map(_may_have_fields, values)):
+            yield self._name, "set.page", (_SAMPLE_VALUES, 0, _SAMPLE_BYTES)
+
+    def _compared_entries(self, result: Any) -> Iterator[Sequence[Any]]:
+        """The keys and expected values of the comparisons that may have found a difference."""
+        if self._method == "compare_and_set":
+            if not result:
+                yield self._arguments[:2]
+            return
+        compares, *branches = self._arguments or ((),)
+        for key, target, *_, value in compares:
+            if target == "value":
+                yield key, value
+        for branch in branches:
+            yield from (rest[:2] for method, *rest in branch if method == "compare_and_set")
+
+    def _read(self, query: Operation, deadline: Deadline) -> None:
+        response = self._client.read(query, patience_s=0)
+        if not in_event_loop():  # a short script could exit before the response
+            with suppress(PaxosError):
+                response.result_within(deadline.left_s())
+        if response.done():
+            self._examine(response)
+        else:
+            response.when_done(partial(self._examine, response))
+
+    def _examine(self, response: Response[Any]) -> None:
+        if not response.done() or response.error is not None or response.result() is None:
+            return
+        stored, *_ = response.result()
+        values = stored if self._kind == "set" else [stored]
+        if not self._checks.has_warned and any(map(self._is_outdated, values)):
+            self._checks.has_warned = True
+            text = _WARNING + _REWRITE[self._kind]
+            log.warning("%s", text.format(kind=self._kind, name=self._name, of=self._type.name))
+
+    def _is_outdated(self, stored: Any) -> bool:
+        try:
+            return not same(stored, self._type.encode(self._type.decode(stored), "the value"))
+        except PaxosError:  # reading this value raises its own error
+            return False
+
+
+def _may_have_fields(stored: Any) -> bool:
+    return isinstance(stored, dict | list | tuple | set | frozenset)
