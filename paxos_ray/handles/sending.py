@@ -36,7 +36,8 @@ class Send:
 
     In a program, `send(…)` returns when the message is in the log. In a method of a durable actor
     or a replicated class it returns at once, and the message is sent if the method succeeds. A
-    replicated class always sends it to its own island, even with a handle of another one.
+    replicated class sends only within its own island, so passing it another island's handle logs a
+    warning.
 
     Raises `TooManyMessages`; `InvalidArgument` for a query or a generator; `UnknownMethod` or
     `InvalidArguments` if the deployed code could not handle the message; `NoContext` in a host's

@@ -36,6 +36,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.pickling.by_value import (
     Key,
     LimitedBuffer,
+    Reduce,
     key_of,
     load_class,
     pack,
@@ -161,10 +162,16 @@ def check_size(method: str, size: int, limit: int) -> None:
         )
 
 
-def pack_arguments(method: str, args: tuple[Any, ...], kwargs: dict[str, Any], limit: int) -> bytes:
+def pack_arguments(
+    method: str,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+    limit: int,
+    reduce: Reduce | None = None,
+) -> bytes:
     """The pickled arguments of a call. Raises `InvalidArguments`, `TooLarge`."""
     try:
-        payload = pack((args, kwargs))
+        payload = pack((args, kwargs), reduce=reduce)
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error

@@ -1,0 +1,51 @@
+"""Warns when a replicated class is given a handle of another island.
+
+The class's messages are part of its own island's log, so they go to the object with the handle's
+name on that island. Citizens cannot reject them: after a restore under another name, an object's
+own handles look foreign, too. The caller can tell the difference.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
+from paxos_ray.client.client import Client
+from paxos_ray.machines.pickling.by_value import Reduce, pack_with_code
+
+log = logging.getLogger("paxos_ray")
+
+
+def foreign_handle_check(client: Client, name: str) -> Reduce:
+    """A `Reduce` that only warns, for values that are pickled for the object called `name`."""
+
+    def check(value: Any) -> None:
+        if issubclass(type(value), Client) and not _is_same_island(client, value):
+            _warn_once(name, client.island, value.island)
+
+    return check
+
+
+def check_code(client: Client, name: str, *code: object) -> None:
+    """Warn about foreign handles in the variables that classes or functions use."""
+    with suppress(Exception):  # the deployment reports what cannot be pickled
+        pack_with_code(code, foreign_handle_check(client, name))
+
+
+def _is_same_island(one: Client, other: Client) -> bool:
+    known_roots = {one.credentials.root, other.credentials.root} - {""}
+    return one.island == other.island and len(known_roots) < 2
+
+
+@lru_cache(maxsize=256)
+def _warn_once(name: str, island: str, other_island: str) -> None:
+    log.warning(
+        "the replicated object %r was passed a handle of the island %r. A replicated class can "
+        "send only within its own island, so a message sent with that handle would go to the "
+        "object with the same name on %r. To reach another island, call it from a workflow's step",
+        name,
+        other_island,
+        island,
+    )
