@@ -10,9 +10,10 @@ An option of steps needs a keyword in `StepCaller.options`, and a field in `Step
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
-from types import FunctionType
+from types import FrameType, FunctionType
 from typing import Any, Final, ParamSpec, TypeVar, overload
 
 from paxos_ray.durable.code.code_reader import remote_name
@@ -297,7 +298,8 @@ class StepCaller:
             raise InvalidArgument("ray_options are for a detached step: add detached=True")
         if options.name and not options.key:
             raise InvalidArgument("only a step with a key can have a name: add key=…")
-        return _ask_for_step(execution, (function, args, kwargs), options)
+        caller = sys._getframe(1)  # noqa: SLF001 - documented
+        return _ask_for_step(execution, (function, args, kwargs), options, caller)
 
     def options(
         self,
@@ -454,7 +456,7 @@ print(island.actors("orders", Order)[17].place())  # paid 50, paid 200
 
 
 def _ask_for_step(
-    execution: Execution, call: Call, options: StepOptions
+    execution: Execution, call: Call, options: StepOptions, caller: FrameType
 ) -> Coroutine[Any, Any, Any]:
     """Describe a call, so that a replay can recognize and check it, and ask the run for its step.
 
@@ -490,7 +492,11 @@ def _ask_for_step(
         target = target._replace(blocks=True)  # a thread must read the stored values first
     identity = f"{name}:{digest}"
     bound = partial(function, *args, **kwargs)
-    return execution.step(identity, bound, target, options, checksums, with_contents, callables)
+    coroutine = execution.step(
+        identity, bound, target, options, checksums, with_contents, callables
+    )
+    execution.unawaited.add(coroutine, name, caller)
+    return coroutine
 
 
 def _checked_label(label: object) -> str | None:

@@ -64,6 +64,7 @@ from paxos_ray.durable.workflows.steps import (
     StepOptions,
     Target,
 )
+from paxos_ray.durable.workflows.unawaited_steps import UnawaitedSteps
 from paxos_ray.durable.workflows.undo_steps import UndoSteps
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
@@ -164,6 +165,7 @@ class Execution:
         # Its steps.
         self._steps: dict[str, Step] = {}  # by key, those that the method waits for
         self._occurrences: dict[str, int] = {}  # how often each identity was asked for
+        self.unawaited = UnawaitedSteps(workflow.warn)
         self._due = DueSteps()
         self._queued = QueuedSteps()
         self._undos = UndoSteps(self._steps)
@@ -194,6 +196,13 @@ class Execution:
     def has_ended(self) -> bool:
         """Whether the method has returned or raised."""
         return self.main is not None and self.main.done()
+
+    @property
+    def _has_returned(self) -> bool:
+        """Whether the method has returned or continued as new."""
+        if self.main is None or not self.main.done() or self.main.cancelled():
+            return False
+        return isinstance(self.main.exception(), ContinueAsNew | None)
 
     @property
     def open_steps(self) -> Collection[Step]:
@@ -285,6 +294,10 @@ class Execution:
                 self._take_offers(offers, now_ms)
             elif not signals:
                 self._take_mail(mail[0], now_ms)
+        if self.unawaited.new:
+            self.unawaited.check_new()
+        if self.unawaited.stored and self._has_returned:
+            self.unawaited.check_stored()
         effects = self._effects
         effects.waits = self._queued.take_changes()
         self._effects = Effects()
@@ -296,6 +309,7 @@ class Execution:
         self.is_closed = True
         self.is_replaying = True  # so that what these blocks ask for is not recorded
         self.loop.unwind()
+        self.unawaited.clear()
         # Both refer back to this object. The cycles would leave each run to the garbage collector.
         self.main = None
         self.loop.call_exception_handler = _ignore
