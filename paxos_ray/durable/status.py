@@ -300,6 +300,11 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
             remedy = "deploy code that fits, "
             if summary.get("is_paused_pinned"):
                 remedy += "and use `runs move`, "
+            elif modules := summary.get("unshared_models"):
+                remedy += (
+                    "share the database models, which cannot be imported twice, by deploying with "
+                    f"Source(shared={modules!r}) and then use `runs pin`, "
+                )
             elif "is_paused_pinned" in summary:
                 remedy += "use `runs pin` to let it finish on the code that it last ran with, "
             remedy += "or use `runs cancel --force`"
@@ -315,7 +320,8 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
         count = summary["runs"][run.state]
         if run.state == FAILED:
             count -= summary.get("delivered", 0)
-        latest = f"It is the latest of {count:,} {run.state} runs. " if count > 1 else ""
+        rank = "the latest" if run.state == FAILED else "one"  # the order of pauses is not recorded
+        latest = f"It is {rank} of {count:,} {run.state} runs. " if count > 1 else ""
         line = (
             f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}: {_cause_of(run)}. "
             f"{latest}See it with "

@@ -121,5 +121,6 @@ def print_result(result: RunCheck) -> None:
     say(f"{total}: {found or 'none would pause'}.")
     if any(run.version and not run.is_pinned for run in result.problems):
         say("`paxos-ray runs pin` lets a run finish on the code that it has.")
+        say("Modules with Django or SQLModel tables must be shared first.")
     if result.calls:
         say(f"{texts.count(len(result.calls), 'stored call')} would fail.")

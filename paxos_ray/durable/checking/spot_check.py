@@ -149,7 +149,8 @@ def _warn_about_runs(group: str, result: RunCheck) -> None:
         log.warning(
             "waiting runs of the actors %r cannot resume with the current code (%d of %d checked). "
             "Undo the edit, guard it with patched(), or call run.pin() to let a run finish on its "
-            "earlier code. paxos_ray.check_runs lists all affected runs.%s",
+            "earlier code (edited database models must be in Source(shared=…)). "
+            "paxos_ray.check_runs lists all affected runs.%s",
             group,
             len(examples),
             result.checked,

@@ -93,6 +93,9 @@ class Code(Description):
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
+    unshared_models: NotRequired[dict[str, list[str]]]
+    """The source modules with database models that are not shared, under the fingerprint of their
+    code; from release 0.16 on."""
     ray_actors: NotRequired[list[bytes]]
     """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
     are not in the fingerprint, or an old program with a new handle would seem to be new code."""

@@ -36,7 +36,11 @@ from paxos_ray.durable.deploy.settings import checked_settings
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.durable.source.second_import import check_second_import, warn_of_unshared_models
+from paxos_ray.durable.source.second_import import (
+    check_second_import,
+    unshared_models,
+    warn_of_unshared_models,
+)
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
@@ -196,6 +200,9 @@ def describe(
             warn_of_unshared_models(name, source, files)
         else:
             check_second_import(source, files, limit_s, wanted.variable_values)
+    models = unshared_models(source, files) if source else []
+    if models or (current is not None and "unshared_models" in current):
+        return Described({**code, "unshared_models": {code["fingerprint"]: models}}, files)
     return described
 
 

@@ -77,12 +77,19 @@ def check_second_import(
         _passed.add(description)
 
 
+def unshared_models(record: SourceRecord, files: SourceFiles) -> list[str]:
+    """Return the imported modules that define Django or SQLModel tables but are not shared."""
+    modules = (name for name in map(module_of, files.contents) if name and sys.modules.get(name))
+    with_models = [name for name in modules if not record.shares(name) and defines_table(name)]
+    if not with_models:
+        return []
+    imported = sharing_of(record, ModuleNames(files.contents)).shared
+    return sorted(name for name in with_models if name not in imported)
+
+
 def warn_of_unshared_models(group: str, record: SourceRecord, files: SourceFiles) -> None:
     """In place of a trial, warn of the usual cause of its failure: tables of Django or SQLModel."""
-    imported = sharing_of(record, ModuleNames(files.contents)).shared
-    modules = (each for each in map(module_of, files.contents) if each and each in sys.modules)
-    unshared = (each for each in modules if not record.shares(each) and each not in imported)
-    with_models = sorted(filter(defines_table, unshared))
+    with_models = unshared_models(record, files)
     if not with_models:
         return
     others = [each for each in with_models if each != record.module]

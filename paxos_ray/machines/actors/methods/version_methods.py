@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.answers import VersionsSummary
@@ -91,4 +92,7 @@ class VersionMethods(StoreBase):
             summary["versions"] = {version: tuple(use) for version, use in uses.items()}
         for paused in map(RunRecord._make, latest_paused):
             summary["is_paused_pinned"] = self._runs.versions.of(paused).is_pinned
+            current: Any = self._hosts.deployment
+            if modules := current.get("unshared_models", {}).get(current.get("fingerprint")):
+                summary["unshared_models"] = list(modules)
         return summary

@@ -304,6 +304,7 @@ class VersionsSummary(TypedDict, total=False):
 
     versions: dict[int, Fields]  # the `VersionUse` of each that has runs
     is_paused_pinned: bool  # whether the latest paused run is pinned
+    unshared_models: list[str]  # if a run is paused, the modules that pinned code cannot import
 
 
 class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Contents, _Hold):
