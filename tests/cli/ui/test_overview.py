@@ -33,6 +33,8 @@ def test_ended_alarms_collapse_and_do_not_displace_an_open_one(shop, browser):
         assert "fix c" not in recap
         browser.find_element("css selector", ".resolved summary").click()
         assert "Run fix c." in text_of(browser, ".recap")
+        browser.find_element("link text", "All islands").click()
+        until(browser, lambda: "Resolved" in text_of(browser, ".islands footer"))
 
 
 def test_an_embedded_island_shows_runs_first_and_its_archive(tmp_path, browser, request):

@@ -48,6 +48,12 @@ function card(island) {
       ),
     ],
     incident &&
-      html("footer", {}, html("strong", {}, `${ago(incident.time, now)}: `), incident.title),
+      html(
+        "footer",
+        {},
+        html("strong", {}, `${ago(incident.time, now)}: `),
+        incident.title,
+        incident.resolved_at && [" ", html("span", { class: "badge good" }, "Resolved")],
+      ),
   );
 }
