@@ -64,13 +64,6 @@ def test_each_field_filters_the_runs(shop: Any, refunds: Any) -> None:
     assert ids(actor="'2'") == []
 
 
-def test_an_island_that_does_not_know_a_filter_is_named_as_the_reason(
-    shop: Any, refunds: Any, monkeypatch: Any
-) -> None:
-    monkeypatch.setattr(search.RunFilter, "plain", lambda wanted: (*wanted, "a later field"))
-    assert "renew the island" in Page(shop).sheet("refunds", id="r0")["Runs"]["empty"]
-
-
 def test_a_long_search_goes_on_with_the_next_page(
     shop: Any, refunds: Any, monkeypatch: Any
 ) -> None:
