@@ -160,6 +160,16 @@ class Archiver:
             "archive_problem": "; ".join(dict.fromkeys(problems)) or None,
         }
 
+    def has_archived(self, position: Position) -> bool:
+        """Whether the archive needs no more entries up to `position`. A citizen that is off duty
+        reads the archive to find out. The caller must not hold the lock."""
+        with self._lock:
+            if self._is_on_duty():
+                return (self._confirmed or NOTHING) >= position
+        with suppress(StorageError):
+            return self._writer.reaches(position)
+        return False
+
     def finish(self) -> Position:
         """Write all entries that this citizen has applied, even if it is not on duty. Returns the
         position. Raises `StorageError`."""

@@ -20,10 +20,12 @@ from paxos_ray.citizen.archive_duty import start_archiver
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
+from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.pending_calls import PendingCalls
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.recovery import Recovery, start_as_founder
+from paxos_ray.citizen.scrubbing.scrubber import Scrubber
 from paxos_ray.citizen.snapshots.transfer import SnapshotTransfer
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.status import StatusReporter
@@ -96,6 +98,7 @@ class Citizen:
         self.replica_queries = ReplicaQueries(access, lambda: state.legislator.government)
         self.persistence: Persistence | None = None
         self.archiver: Archiver | None = None
+        self.scrubber: Scrubber | None = None
         try:
             self._open(initial)
         except BaseException:
@@ -132,6 +135,11 @@ class Citizen:
             MeanTime() if self._disk is None else self._disk.syncs,
             MeanTime() if state.state_file is None else state.state_file.reads,
         )
+        event_copy = EventCopy(None if self._disk is None else self._disk.file.path)
+        if self.persistence is not None:
+            self.scrubber = Scrubber(
+                state, self.persistence, self.archiver, self.large_values, event_copy
+            )
         self.status = StatusReporter(
             state,
             self.replica_queries,
@@ -141,6 +149,8 @@ class Citizen:
             self.archiver,
             self._catch_up_progress,
             self.pace,
+            event_copy,
+            self.scrubber,
         )
 
     def _start(self, initial: InitialState | None) -> None:
@@ -324,6 +334,8 @@ class Citizen:
             # The disk catches up after the last entry, and a full log takes no further one.
             self.persistence.report_stored(self._now)
             self.persistence.checkpoint_if_due()
+        if self.scrubber is not None and not self.is_passive:
+            self.scrubber.start_if_pending()
         replica = state.applied_log.replica
         if not self._rests and replica.needs_clock() and self._wall_clock.correct(self._now):
             self._apply()
@@ -511,6 +523,8 @@ class Citizen:
     def close(self) -> None:
         """End the threads of a citizen whose process lives on, and close its files. The caller
         must not hold the lock, and must make no further call."""
+        if self.scrubber is not None:
+            self.scrubber.stop()
         if self.archiver is not None:
             self.archiver.close()
         self._clock.stop()
@@ -542,6 +556,8 @@ class Citizen:
         self.state.applied_log.replica.discard()
         self.state.applied_log = applied_log
         self.state.maintenance.adopt(applied_log.replica)
+        if self.scrubber is not None:
+            self.scrubber.on_installed()
         self._legislator.acclimate(self._clock.now())
         self._apply()
 

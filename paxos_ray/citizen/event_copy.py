@@ -6,7 +6,7 @@ import threading
 from pathlib import Path
 
 from paxos_ray.storage.event_file import EventFile
-from paxos_ray.wire.events import EventList, Mark, Rows, from_rows, to_rows
+from paxos_ray.wire.events import EventList, Mark, Rows, from_rows, redacted, to_rows
 
 
 class EventCopy:
@@ -24,11 +24,22 @@ class EventCopy:
         that is None, and the mark for the next call."""
         known, file = self.known, self._file
         with self._lock:
-            if file is not None and not self._has_read:
-                self._has_read = True
-                known.merge(file.read())
+            self._read_once()
             news = () if since is None else to_rows(known.since(since))
             added = known.merge(from_rows(rows))
             if file is not None and added:
                 file.add(added, known.events)
             return news, known.mark
+
+    def redact(self) -> bool:
+        """Remove the details that can quote an actor's data. Later exchanges spread the change.
+        Returns whether the file was rewritten."""
+        with self._lock:
+            self._read_once()
+            self.known.merge(map(redacted, self.known.events))
+            return self._file is None or self._file.replace(self.known.events)
+
+    def _read_once(self) -> None:
+        if self._file is not None and not self._has_read:
+            self._has_read = True
+            self.known.merge(self._file.read())

@@ -34,7 +34,8 @@ _PAUSE_SHARE = 0.5  # the pauses between those steps, as a share of the time tha
 
 class PendingCheckpoint:
     """A copy of the `replica` that is not on the disk yet. The caller holds the citizen's lock.
-    `entries_wait` tells whether entries of the log are waiting for this checkpoint to end."""
+    `entries_wait` tells whether entries of the log are waiting for this checkpoint to end.
+    `history_cut` is for `copy_history`."""
 
     def __init__(
         self,
@@ -44,6 +45,7 @@ class PendingCheckpoint:
         record: AppliedRecord,
         changed_rows: ChangedRows,
         entries_wait: Callable[[], bool],
+        history_cut: Position,
     ) -> None:
         assert state.state_file is not None
         self._state = state
@@ -56,7 +58,7 @@ class PendingCheckpoint:
         self._position = replica.applied
         self._trim_point = state.legislator.minimum
         self._last_recorded = record.last
-        self._history = copy_history(state.applied_log)
+        self._history = copy_history(state.applied_log, history_cut)
         self._rows: Checkpoint | None = None  # the frozen changes, if tables go to the state file
         self._snapshot: object  # with such rows, only the head of the state
         if replica.is_in_file or changed_rows.should_move(replica, at_once=True):

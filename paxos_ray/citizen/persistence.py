@@ -95,6 +95,7 @@ class Persistence:
         for it to free its rows, or it has ended and they are still being applied in steps."""
         self._held_back: Sequence[Outcome] = ()  # outcomes that are not durable yet
         self._is_checkpointing = False  # whether a thread for a checkpoint is under way
+        self._history_cut = NOTHING  # the history up to here stays in memory only
 
     def resume(self) -> None:
         """Restore the replica and the Legislator from the file. Raises `StorageError`."""
@@ -266,6 +267,16 @@ class Persistence:
                 self._state_file.file.truncate_wal()
         return position
 
+    def checkpoint_without_history(self, cut: Position) -> bool:
+        """Write a checkpoint now. It and all later ones omit the history up to `cut`. Returns
+        whether it was written. The caller must not hold the lock."""
+        with self._state.lock:
+            if not self.has_room:
+                return False
+            self._history_cut = max(self._history_cut, cut)
+            self._is_checkpointing = True
+        return self._try_checkpoint() is not None
+
     def store_initial_state(self) -> None:
         """Write the state after which the log of a recovered island begins. Raises `StorageError`:
         without it, the island must not replace the one before."""
@@ -321,6 +332,7 @@ class Persistence:
             self.record,
             self._changed_rows,
             entries_wait=lambda: self.waits_for_rows,
+            history_cut=self._history_cut,
         )
         return pending.schedule()
 

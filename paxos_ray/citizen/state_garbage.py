@@ -24,7 +24,7 @@ _PAUSE_FACTOR = 4  # a purge that is not urgent is followed by a pause of this m
 
 class Garbage:
     """The garbage in one state file. Only the thread of that file may use this, except that any
-    thread may call `keep_marks_after`. The `lock` guards the record of those calls."""
+    thread may call `keep_marks_after` and `is_copy_behind`. The `lock` guards their data."""
 
     def __init__(self, lock: AbstractContextManager[object]) -> None:
         self._lock = lock
@@ -47,6 +47,12 @@ class Garbage:
         with self._lock:
             now_s = int(time.monotonic())
             self._needed_after[now_s] = min(number, self._needed_after.get(now_s, number))
+
+    def is_copy_behind(self, number: int, within_s: float) -> bool:
+        """Whether a copy has needed a mark up to this number in the last `within_s` seconds."""
+        since = time.monotonic() - within_s
+        with self._lock:
+            return any(at >= since and after < number for at, after in self._needed_after.items())
 
     def purge(self, file: SqliteStateFile) -> float:
         """Delete some rows and marks that nothing needs. Returns the pause until the next call, in

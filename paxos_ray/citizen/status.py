@@ -12,6 +12,7 @@ from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.persistence import Persistence
+from paxos_ray.citizen.scrubbing.scrubber import Scrubber
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.watchdog import POLL_INTERVAL_S, Watchdog
 from paxos_ray.machines import LEVEL
@@ -38,6 +39,8 @@ class StatusReporter:
         archiver: Archiver | None,
         catch_up: Callable[[], InstallProgress | None],
         pace: PaceMeter,
+        event_copy: EventCopy,
+        scrubber: Scrubber | None,
     ) -> None:
         self._state = state
         self._replica_queries = replica_queries
@@ -47,7 +50,8 @@ class StatusReporter:
         self._archiver = archiver
         self._catch_up = catch_up
         self._pace = pace
-        self.event_copy = EventCopy(None if persistence is None else persistence.disk.file.path)
+        self.event_copy = event_copy
+        self._scrubber = scrubber
         self._digest_lock = threading.Lock()  # one digest is computed at a time
 
     def introduce(self, target: TargetSize | None = None) -> Introduction:
@@ -151,4 +155,6 @@ class StatusReporter:
                 **applied_log.replica.query(REGISTRY, "actors"),
             },
         )
+        if self._scrubber is not None:
+            report = self._scrubber.add_to_report(report)
         return report if self._persistence is None else self._persistence.add_to_report(report)

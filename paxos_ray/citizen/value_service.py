@@ -60,6 +60,12 @@ class ValueService:
         self.store.expire_inherited({content.id for content in contents})
         self.store.lacking(self.referenced())
 
+    def delete_unreferenced(self) -> None:
+        """Delete all unreferenced values, even recently used ones. This is safe only if the island
+        has no clients left, since a client sends a value before its reference."""
+        self.store.expire_all()
+        self.store.lacking(self.referenced())
+
     def report_lacking(
         self, limit: int
     ) -> tuple[int, Sequence[tuple[Any, ...]], Sequence[Sequence[str]]]:

@@ -164,6 +164,12 @@ class LargeValues:
                 if copy.used_at == self._opened_at and id not in referenced:
                     copy.used_at = -inf
 
+    def expire_all(self) -> None:
+        """Let `lacking` delete all unreferenced values immediately."""
+        with self._lock:
+            for copy in self._copies.values():
+                copy.used_at = -inf
+
     def _use(self, id: str) -> _LocalCopy:
         with self._lock:
             copy = self._copies.setdefault(id, _LocalCopy())

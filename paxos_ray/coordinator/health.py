@@ -30,6 +30,9 @@ Health = Literal["healthy", "degraded", "down"]
 MAX_ARCHIVE_LAG_S = 10.0
 """An archive that is further behind causes an alarm."""
 
+MAX_SCRUB_S = 600.0
+"""A scrub that is pending for longer causes an alarm."""
+
 MAX_STALL_S = 8.0
 """An island is down if writes wait for this time, and none is committed. An election is shorter."""
 
@@ -143,6 +146,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *(() if report.is_embedded else _node_memory_alarms(citizens)),
         *_memory_alarms(citizens, report),
         *_archive_alarms(citizens),
+        *_scrub_alarms(citizens),
         *_hold_alarms(island, report),
         *report.program_alarms.items(),
         *_spot_alarms(report),
@@ -281,6 +285,18 @@ def _archive_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
                 line = f"the archive is {lag_s:,.0f} s behind: it lacks the latest writes"
                 yield "the lag of the archive", line
             return
+
+
+def _scrub_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
+    """An alarm for each citizen whose scrub is overdue."""
+    for citizen in citizens:
+        if citizen.scrub_pending_s is not None and citizen.scrub_pending_s > MAX_SCRUB_S:
+            line = (
+                f"the files of {citizen.id} may still contain erased data after "
+                f"{citizen.scrub_pending_s:,.0f} s: "
+                f"{citizen.scrub_problem or 'its scrub is still running'}"
+            )
+            yield f"the overdue scrub of {citizen.id}", line
 
 
 def _group_stall_alarms(report: IslandReport) -> Iterator[Alarm]:

@@ -186,6 +186,8 @@ class CitizenThread:
             citizen.persistence.save()
         if self._saves and not self._has_failed and citizen.archiver is not None:
             citizen.archiver.finish_or_warn()
+        if self._saves and not self._has_failed and citizen.scrubber is not None:
+            citizen.scrubber.finish()
 
     def _inspect(self, citizen: Citizen) -> None:
         try:

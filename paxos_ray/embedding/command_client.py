@@ -61,7 +61,7 @@ class CommandProxy(OwnerProxy):
                 client.release(_CLOSE_TIMEOUT_S)
         self.fail(IslandShutDown(f"the command has left island {self.name!r}"))
         if self._visitor is not None:
-            self._visitor.leave()
+            self._visitor.finish()
 
     # -- in the event loop --------------------------------------------------------------------
 

@@ -22,6 +22,9 @@ from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
 EXIT_TIMEOUT_S = 2.0
 """How long islands may delay their program's exit, besides grace periods and the failure log."""
 
+SCRUB_TIMEOUT_S = 20.0
+"""How much longer a pending scrub may delay the exit."""
+
 _SENTRY_TIMEOUT_S = 2.0
 _WAIT_INTERVAL_S = 0.1
 
@@ -186,9 +189,15 @@ def _stop_from_handler() -> None:
 
     threading.Thread(target=stop, name="paxos_ray stop", daemon=True).start()
     archive_s = archive_exit.TIMEOUT_S if _archived_islands() else 0.0
-    deadline = Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S + archive_s)
+    scrub_s = SCRUB_TIMEOUT_S if _unscrubbed_islands() else 0.0
+    deadline = Deadline(EXIT_TIMEOUT_S + shutdown.FLUSH_TIMEOUT_S + archive_s + scrub_s)
     while not (has_stopped.is_set() or deadline.expired):
         has_stopped.wait(_WAIT_INTERVAL_S)
+
+
+def _unscrubbed_islands() -> list[RunningIsland]:
+    scrubbers = {island: island.server.citizen.scrubber for island in _started_islands()}
+    return [island for island, scrubber in scrubbers.items() if scrubber and scrubber.is_pending]
 
 
 def _stop_all() -> None:
@@ -204,7 +213,10 @@ def _stop_all() -> None:
         program_end.end_threads()  # not before, since some of them belong to steps
         for island in islands:
             island.stop(deadline.left_s())
+        scrub_deadline = Deadline(SCRUB_TIMEOUT_S)
         archive_exit.await_archives(_archived_islands())
+        for island in _unscrubbed_islands():
+            island.thread.join(scrub_deadline.left_s())
     if live_islands:  # their threads may be in the middle of a write
         keep_open_at_exit()
 

@@ -80,7 +80,16 @@ class Visitor:
         error = self._thread.error
         return error if isinstance(error, StorageError) else None
 
-    def leave(self, limit_s: float = _LEAVE_TIMEOUT_S) -> None:
+    def finish(self) -> None:
+        """Leave at the end of a command. If it erased an actor, scrub the files first."""
+        scrubber = self._server.citizen.scrubber
+        if scrubber is not None and scrubber.has_new_erasure and self._thread.error is None:
+            self._thread.before_close.callback(scrubber.finish, is_offline=True)
+            self.leave(None)
+        else:
+            self.leave()
+
+    def leave(self, limit_s: float | None = _LEAVE_TIMEOUT_S) -> None:
         """Close the files. That writes no checkpoint, so it is quick whatever the island's size."""
         self._server.running = False
         self._thread.stop(IslandShutDown("the command has left the island"), saves=False)

@@ -63,6 +63,9 @@ class CitizenStatus:
     - `scanned_at`: when it last ended a scan of that file for damage, in seconds since 1970.
     - `sync_s`: the mean time of its latest writes to its log, each with its sync.
     - `lacks_page_sums`: it uses a file of 0.13 or earlier, to which it could not add checksums.
+    - `scrub_pending_s`: how long its files have been waiting for a scrub after an erasure, counted
+      from its last start at the earliest. None if no scrub is pending.
+    - `scrub_problem`: why that scrub cannot finish yet; None if nothing is blocking it.
     """
 
     id: str
@@ -110,6 +113,8 @@ class CitizenStatus:
     scanned_at: float | None = None
     sync_s: float | None = None
     lacks_page_sums: bool = False
+    scrub_pending_s: float | None = None
+    scrub_problem: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +248,7 @@ class IslandStatus:
     - A citizen is much slower than the others, because of its disk, its processor or its network.
     - A citizen could not start again from its file. The alarm lasts an hour.
     - A citizen has returned after an absence, and fails to install the state.
+    - A citizen has not scrubbed its files ten minutes after an erasure.
     - A node has files of another island with this name, in the same `storage`.
     - The state has reached 80 % of the quota.
     - A node or its container has less memory left than the citizens use there. After you delete

@@ -3,10 +3,14 @@ that log streams and watches continue after a restart."""
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from paxos_ray.core import Entry, Position
+from paxos_ray.core.log import NOTHING
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.replica.event_buffer import EventBatch, Losses
 from paxos_ray.serving.applied_log import AppliedLog
@@ -18,11 +22,33 @@ _ROWS_PER_PART = 500
 Part = tuple[Any, ...]
 
 
-def copy_history(log: AppliedLog) -> Iterator[Part]:
+def copy_history(log: AppliedLog, cut: Position = NOTHING) -> Iterator[Part]:
     """The current history, in parts. The caller must hold the citizen's lock for this call, but not
-    while it iterates."""
+    while it iterates. Up to the position `cut`, it omits whatever can contain an erased actor's
+    data: all entries, and the events of groups of actors and of retired objects."""
     ring = log.event_feed.ring
-    return _parts(log.tail.earliest, log.tail.records(), ring.losses(), ring.groups())
+    earliest = log.tail.earliest
+    records = log.tail.records()
+    if cut == NOTHING:
+        return _parts(earliest, records, ring.losses(), ring.groups())
+    del records[: bisect_right(records, cut, key=attrgetter("position"))]
+    unaffected = {name for name, kind in log.replica.objects().items() if kind != ActorStore.kind}
+    events = _cut_events(ring.losses(), ring.groups(), cut, unaffected)
+    return _parts(max(earliest, cut), records, *events)
+
+
+def _cut_events(
+    losses: Losses, batches: Sequence[EventBatch], cut: Position, unaffected: set[str]
+) -> tuple[Losses, list[EventBatch]]:
+    kept = []
+    lost = dict(losses.by_object)
+    for batch in batches:
+        if batch.position > cut or batch.object in unaffected:
+            kept.append(batch)
+        else:
+            lost[batch.object] = batch.position
+    in_order = dict(sorted(lost.items(), key=itemgetter(1)))
+    return Losses(max([losses.earliest, *lost.values()]), losses.others, in_order), kept
 
 
 def _parts(

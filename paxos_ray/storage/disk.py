@@ -20,7 +20,7 @@ from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.storage.disk_space import usable_bytes
 from paxos_ray.storage.disk_waits import MeanTime, on_disk
-from paxos_ray.storage.file import LABEL, CitizenFile
+from paxos_ray.storage.file import LABEL, CitizenFile, FileOwner
 from paxos_ray.storage.journal import DiskChange, Journal
 from paxos_ray.storage.kept_log import KeptLog
 from paxos_ray.wire.errors import StorageError
@@ -214,12 +214,46 @@ class Disk:
             self._guarded(self.file.release_entries, minimum)
             self._has_garbage = True
 
-    def truncate_wal(self) -> None:
-        """Move SQLite's journal into the file itself. If that fails, the changes stay in the
-        journal."""
+    def delete_obsolete(self, minimum: Position) -> None:
+        """Delete the kept log, earlier checkpoints, and the entries that `release_entries` makes
+        obsolete, and wait for that. Raises `StorageError`."""
+        self.kept_log.clear()
+        self.release_entries(minimum)
+        while True:
+            began = time.monotonic()
+            with self._file_lock:
+                if not self._delete_some():
+                    return
+            time.sleep(_DELETE_PAUSE_S + time.monotonic() - began)
+
+    def _delete_some(self) -> bool:
+        """Delete some obsolete pieces and entries, with the file's lock held. Returns whether
+        there were any."""
+        before = min((draft.checkpoint for draft in self._drafts), default=1 << 62)
+        had_piece = self._guarded(self.file.drop_piece, before)
+        return bool(self._guarded(self.file.drop_entries) or had_piece)
+
+    def rebuild(self, max_bytes: int) -> str | None:
+        """See `vacuum`. Writes wait meanwhile."""
+        with self._file_lock:
+            problem: str | None = self._guarded(
+                self.file.rebuild, max_bytes, size=self._expected_bytes
+            )
+        return problem
+
+    def owner(self) -> FileOwner:
+        """See `CitizenFile.owner`."""
+        with self._file_lock:
+            return self.file.owner()
+
+    def truncate_wal(self) -> bool:
+        """Move SQLite's journal into the file itself. Returns whether that succeeded. If not, the
+        changes stay in the journal."""
         with self._file_lock, suppress(StorageError):
             if not self.is_halted:
                 self.file.truncate_wal()
+                return True
+        return False
 
     def halt(self) -> None:
         """Let all further writes raise `StorageError`. It never waits."""
@@ -278,9 +312,7 @@ class Disk:
             began = time.monotonic()
             if self._has_garbage:
                 with self._file_lock:
-                    before = min((draft.checkpoint for draft in self._drafts), default=1 << 62)
-                    had_piece = self._guarded(self.file.drop_piece, before)
-                    self._has_garbage = self._guarded(self.file.drop_entries) or had_piece
+                    self._has_garbage = self._delete_some()
             if self._has_garbage:
                 pause_s = _DELETE_PAUSE_S + time.monotonic() - began
             else:

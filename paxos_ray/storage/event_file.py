@@ -13,6 +13,7 @@ from types import NoneType
 from typing import get_args
 from zlib import crc32
 
+from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.events import MAX_EVENTS, IslandEvent, Severity, completed
 
 log = logging.getLogger("paxos_ray")
@@ -76,6 +77,20 @@ class EventFile:
             self._lines, self._has_failed = MAX_LINES, True
         else:
             self._lines = len(events) + (self._lines if appends else 0)
+
+    def replace(self, events: Sequence[IslandEvent]) -> bool:
+        """Durably replace the file by one with only these events. Returns whether that worked."""
+        draft = Path(f"{self.path}.part")
+        try:
+            if self._citizen_file.exists():
+                with open(draft, "wb", opener=_open) as file:
+                    file.write(b"\n".join([_HEADER, *map(_line_of, events)]))
+                sync_to_disk(draft)
+                draft.replace(self.path)
+        except OSError:
+            return False
+        self._lines = len(events)
+        return True
 
 
 def _open(path: str, flags: int) -> int:

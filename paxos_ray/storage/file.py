@@ -47,6 +47,7 @@ from paxos_ray.storage.tables import (
     has_tables_of,
     with_checksum,
 )
+from paxos_ray.storage.vacuum import vacuum
 from paxos_ray.storage.wal import SPARE, WalGuard, rewrite_wal
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.codec import VERSION, seal, unseal
@@ -333,6 +334,13 @@ class CitizenFile:
             self._replace_row("citizen", owner)
             self._db.execute("COMMIT")
             self._wal.check()
+
+    def rebuild(self, max_bytes: int) -> str | None:
+        """See `vacuum`."""
+        with as_storage_error(self.path):
+            problem = vacuum(self._db, self.path, max_bytes)
+            self._wal.check()
+        return problem
 
     def truncate_wal(self) -> None:
         """Move all changes from SQLite's journal into the file itself."""

@@ -77,6 +77,14 @@ class DamageScan:
             return False
         return True
 
+    def forget_removed_key(self) -> None:
+        """Restart the current table if the scan stopped at a key that was removed since. The
+        record would otherwise keep that key."""
+        checked = self._tables.checked
+        if checked is not None and not self._file.get([checked.end.removesuffix(b"\0")]):
+            self._by_keys = self._tables.damage(Checked(checked.number))
+        self.save()
+
     def save(self) -> None:
         """Write the record, as is needed after each checkpoint. Its loss only repeats some work."""
         self._saved_at = time.monotonic()

@@ -5,6 +5,7 @@ merged by the ids of their events. Nothing but status and messages may depend on
 
 from __future__ import annotations
 
+import math
 import time
 import uuid
 from collections import Counter
@@ -23,6 +24,11 @@ DAMAGE = frozenset({"divergence", "values_lost"})
 """The kinds of events after which a surviving citizen may lack acknowledged data."""
 
 NOTHING_LOST = "No acknowledged write was lost."
+
+REDACTED = "The details were removed after an erasure."
+
+_QUOTING_KINDS = frozenset({"runs_failed", "alarm", "degraded", "values_lost"})
+"""The kinds of events that can quote an actor's key, run ids or errors."""
 
 Severity = Literal["info", "warning", "error"]
 
@@ -119,6 +125,17 @@ def event_now(kind: str, severity: Severity, text: str, **fields: Any) -> Island
     if fields.get("nothing_lost"):
         text += " " + NOTHING_LOST
     return IslandEvent(time.time(), kind, severity, text, **fields)
+
+
+def redacted(event: IslandEvent) -> IslandEvent:
+    """The event without the details that can quote an actor's data. A changed event is an instant
+    earlier, so that it replaces the original in every `EventList`, in any release."""
+    if event.kind not in _QUOTING_KINDS or event.detail == REDACTED:
+        return event
+    title = "The island is degraded." if event.kind == "degraded" else event.title
+    text = f"{title} {REDACTED}".lstrip()
+    earlier = math.nextafter(event.time, 0)
+    return replace(event, time=earlier, text=text, title=title, detail=REDACTED)
 
 
 def to_rows(events: Iterable[IslandEvent]) -> Rows:

@@ -209,6 +209,8 @@ class CitizenReport(NamedTuple):
     lacks_page_sums: bool = False
     install_failures: int = 0  # since it lost its state
     install_error: str = ""  # of the last failure
+    scrub_pending_s: float | None = None
+    scrub_problem: str | None = None
 
 
 class SlowCitizen(NamedTuple):

@@ -273,6 +273,10 @@ def usage_of(status: IslandStatus, node_id: str) -> Iterator[str]:
         yield f"the last scan for damage ended at {ended}"
     if any(each.lacks_page_sums for each in citizens):
         yield "some files lack checksums: run `paxos-ray renew`"
+    for citizen in citizens:
+        if citizen.scrub_pending_s is not None:
+            problem = f": {citizen.scrub_problem}" if citizen.scrub_problem else ""
+            yield f"a scrub of erased data is pending on {citizen.id}{problem}"
 
 
 def _placement(status: IslandStatus) -> str:

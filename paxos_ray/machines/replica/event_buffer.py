@@ -223,7 +223,8 @@ class EventRing:
             self._lost.pop(oldest.object, None)
             self._lost[oldest.object] = oldest.position
             if len(self._lost) > MAX_TRACKED_OBJECTS:
-                self._others_lost = self._lost.pop(next(iter(self._lost)))
+                lost = self._lost.pop(next(iter(self._lost)))
+                self._others_lost = max(self._others_lost, lost)  # a scrub drops out of order
 
 
 def event_size(key: Any, event: Any) -> int:

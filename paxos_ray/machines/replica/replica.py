@@ -322,7 +322,8 @@ class Replica:
 
     @property
     def erased_at(self) -> Position | None:
-        """The last entry with an erasure that this replica has applied itself."""
+        """The last entry with an erasure. Snapshots below `Feature.SCRUB` omit it, so replicas can
+        differ in it, and digests omit it too."""
         return self._objects.messages.erased_at
 
     def due(self) -> int | None:
@@ -381,6 +382,7 @@ class Replica:
             keys |= self._beside_keys()
             messages = self._messages()
             uploads = self._objects.messages.uploads.snapshot()
+        erased_at = self.erased_at if self.level >= Feature.SCRUB else None
         return {
             "version": _VERSIONS.get(self.level, _VERSION),
             "applied": tuple(self.applied),
@@ -394,6 +396,7 @@ class Replica:
             **({} if self.clock is None else {"clock": self.clock}),
             **({"held": True} if self.is_held else {}),
             **({"quota": tuple(self.quota)} if self.quota.limit else {}),
+            **({} if erased_at is None else {"erased at": tuple(erased_at)}),
             **keys,
             **messages,
             **uploads,
@@ -452,6 +455,9 @@ class Replica:
             if "quota" in snapshot:
                 limit, is_full = snapshot["quota"]
                 restored._objects.messages.quota = Quota(natural(limit), bool(is_full))
+            if "erased at" in snapshot:
+                erased_at = Position(*map(natural, snapshot["erased at"]))
+                restored._objects.messages.erased_at = erased_at
             if "keys" in snapshot:
                 restored._objects.keys.restore(snapshot["keys"])
             if "held keys" in snapshot:

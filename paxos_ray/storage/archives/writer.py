@@ -221,6 +221,11 @@ class ArchiveWriter:
         since = sum(file.kind == LOG and file.at > state_at for file in span_files)
         return ArchiveEnd(top, span, state_at, MAX_LOG_BYTES * since)
 
+    def reaches(self, position: Position) -> bool:
+        """Whether this island's archive extends to `position`. Any thread may call this, even
+        without `open`."""
+        return any(span.last >= position for span in spans_in(self._own_folder()))
+
     def is_intact(self, span: str) -> bool:
         """Whether this span still has a state, and all log files after it."""
         span_files = by_span(files(self._folder)).get(span)

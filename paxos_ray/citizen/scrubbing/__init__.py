@@ -1,0 +1,1 @@
+"""Removes the remaining bytes of erased actors from a citizen's files."""

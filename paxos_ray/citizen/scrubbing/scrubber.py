@@ -1,0 +1,291 @@
+"""Decides when a citizen scrubs its files, and records the progress.
+
+The state contains the position of the latest erasure, and the `ScrubRecord` the latest one that was
+scrubbed. So a citizen that restarts, returns or joins knows whether it has work to do. Erasures
+that arrive during a scrub never delay it: they share the next one.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from contextlib import suppress
+from sys import maxsize
+from typing import NamedTuple
+
+from paxos_ray.citizen.archiver import Archiver
+from paxos_ray.citizen.event_copy import EventCopy
+from paxos_ray.citizen.persistence import Persistence
+from paxos_ray.citizen.scrubbing.earlier_releases import with_earlier_release
+from paxos_ray.citizen.scrubbing.files import Blocked, FileScrub, Superseded
+from paxos_ray.citizen.state import CitizenState
+from paxos_ray.citizen.value_service import ValueService
+from paxos_ray.core import Position
+from paxos_ray.core.log import NOTHING
+from paxos_ray.storage.file import decode_options
+from paxos_ray.storage.scrub_record import ScrubRecord, read_record, write_record
+from paxos_ray.wire.errors import PaxosError, StorageError
+from paxos_ray.wire.reports import CitizenReport
+
+log = logging.getLogger("paxos_ray")
+
+DELAY_S = 90.0
+"""The time from an erasure to its scrub. By then callers have confirmed their stored replies or
+lost their sessions, and unused large values have expired."""
+
+RETRY_DELAY_S = 10.0
+_POLL_INTERVAL_S = 0.25
+
+
+class RebuildLimits(NamedTuple):
+    """The most live data, in bytes, in a file of an earlier release that a scrub rebuilds.
+    Rebuilding the citizen's file blocks the log. Rebuilding the state file delays checkpoints."""
+
+    citizen_file: int
+    state_file: int
+
+
+WHILE_RUNNING = RebuildLimits(citizen_file=32 << 20, state_file=512 << 20)
+_OFFLINE = RebuildLimits(citizen_file=maxsize, state_file=maxsize)
+
+
+class Scrubber:
+    """Scrubs a stored citizen's files, in a thread that exists only while a scrub is pending."""
+
+    def __init__(
+        self,
+        state: CitizenState,
+        persistence: Persistence,
+        archiver: Archiver | None,
+        values: ValueService,
+        events: EventCopy,
+    ) -> None:
+        self._state = state
+        self._persistence = persistence
+        self._archiver = archiver
+        self._values = values
+        self._events = events
+        self._path = persistence.disk.file.path
+        self._stopped = threading.Event()
+        self._save_lock = threading.Lock()
+        self._saved = read_record(self._path)
+        # The citizen's lock guards the remaining fields.
+        self._record = self._saved
+        self._thread: threading.Thread | None = None
+        self._pending_since: float | None = None
+        self._problem: str | None = None
+        self._cleared = NOTHING  # up to this erasure, only the rebuilding of old files is left
+        with state.lock:
+            self._started_at = state.applied_log.replica.applied
+            if self._record.scrubbed > self._started_at:  # older files were put back
+                self._record = self._record._replace(scrubbed=NOTHING)
+            if persistence.is_restart:
+                self._inspect_state(is_restart=True)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the files may contain erased data. Takes no lock."""
+        record = self._record
+        return max(record.erased, self._erased_at) > record.scrubbed
+
+    @property
+    def has_new_erasure(self) -> bool:
+        """Whether an actor was erased since this citizen started. Takes no lock."""
+        return self._erased_at > self._started_at
+
+    @property
+    def _erased_at(self) -> Position:
+        return self._state.applied_log.replica.erased_at or NOTHING
+
+    # -- the caller holds the citizen's lock --------------------------------------------------
+
+    def start_if_pending(self) -> None:
+        """Start the background thread, if there is work for it."""
+        if not self.is_pending or self._thread is not None or self._stopped.is_set():
+            return
+        self._note_erasure()
+        thread = threading.Thread(target=self._run, name="erasure scrub", daemon=True)
+        with suppress(RuntimeError):  # no thread can start now; the next tick tries again
+            thread.start()
+            self._thread = thread
+
+    def on_installed(self) -> None:
+        """Start over with a donor's state, which that citizen may not have scrubbed yet."""
+        self._record = self._record._replace(scrubbed=NOTHING)
+        self._cleared = NOTHING
+        self._inspect_state(is_restart=False)
+
+    def add_to_report(self, report: CitizenReport) -> CitizenReport:
+        """Return the report with the fields about a pending scrub."""
+        if not self.is_pending:
+            return report
+        since = self._pending_since
+        pending_s = 0.0 if since is None else time.monotonic() - since
+        return report._replace(scrub_pending_s=pending_s, scrub_problem=self._problem)
+
+    def _inspect_state(self, is_restart: bool) -> None:
+        self._record = with_earlier_release(self._record, self._state.applied_log, is_restart)
+        self._save()  # now, because a higher feature level hides where the files came from
+
+    def _note_erasure(self) -> ScrubRecord:
+        if self._erased_at > self._record.erased:
+            self._record = self._record._replace(erased=self._erased_at, is_presumed=False)
+        if self._pending_since is None:
+            self._pending_since = time.monotonic()
+        return self._record
+
+    # -- the caller does not hold the lock ----------------------------------------------------
+
+    def stop(self) -> None:
+        """Stop the background thread, and wait for it."""
+        self._stopped.set()
+        if (thread := self._thread) is not None:
+            thread.join()
+
+    def finish(self, is_offline: bool = False) -> None:
+        """Complete a pending scrub now, in an embedded island that accepts no more calls. If it
+        `is_offline`, a command has opened it, and files of any size are rebuilt."""
+        self.stop()
+        if not self.is_pending or self._state.has_ended:
+            return
+        with self._state.lock:
+            target = self._note_erasure()
+            has_clients = self._state.applied_log.replica.sessions > 0
+        self._save()
+        try:
+            if is_offline:
+                self._check_no_archive()
+            scrub = self._begin(target)
+            self._clear(scrub, target, is_stopping=True)
+            problem = self._rebuild(scrub, _OFFLINE if is_offline else WHILE_RUNNING)
+            if not has_clients:  # otherwise their replies are stored, and the next start repeats it
+                self._values.delete_unreferenced()
+                self._complete(scrub, target, problem)
+        except (Blocked, PaxosError, OSError) as error:
+            self._problem = str(error)
+        if self._problem is not None:
+            log.warning(
+                "%s may still contain erased data: %s. The island's next start resumes the scrub",
+                self._path.parent,
+                self._problem,
+            )
+
+    def _check_no_archive(self) -> None:
+        """A command opens an island without its archive, and cannot tell what that is missing."""
+        options = decode_options(self._persistence.disk.owner().about)
+        if options is not None:
+            settings, _ = options
+            if settings.archive is not None:
+                raise Blocked("the archive still needs the log")
+
+    def _run(self) -> None:
+        try:
+            while self._has_work():
+                with self._state.lock:
+                    target = self._note_erasure()
+                noted_at = time.monotonic()
+                self._save()
+                while time.monotonic() < noted_at + DELAY_S:
+                    if self._stopped.wait(_POLL_INTERVAL_S):
+                        return
+                with suppress(Superseded):
+                    self._scrub_with_retries(target)
+                with self._state.lock:
+                    if self._record.scrubbed >= target.erased:
+                        self._pending_since = noted_at if self.is_pending else None
+        finally:
+            with self._state.lock:
+                self._thread = None
+
+    def _has_work(self) -> bool:
+        return self.is_pending and not (self._stopped.is_set() or self._state.has_ended)
+
+    def _scrub_with_retries(self, target: ScrubRecord) -> None:
+        scrub = None
+        while self._has_work():
+            try:
+                scrub = scrub or self._begin(target)
+                if self._cleared < target.erased:
+                    self._clear(scrub, target, is_stopping=False)
+                    self._values.store.lacking(self._values.referenced())  # deletes unused ones
+                self._complete(scrub, target, self._rebuild(scrub, WHILE_RUNNING))
+                return
+            except (Blocked, PaxosError, OSError) as error:
+                self._problem = str(error)
+            self._stopped.wait(RETRY_DELAY_S)
+
+    def _begin(self, target: ScrubRecord) -> FileScrub:
+        state = self._state
+        with state.lock:
+            applied = state.applied_log.replica.applied
+            # The log always keeps its last entry, and an erasure can share one with other calls.
+            if applied <= target.erased or not state.legislator.stateful:
+                raise Blocked("it is waiting for the log to advance")
+            # Rejected calls can put the data into the log again shortly after an erasure.
+            cut = target.erased if target.is_presumed else applied
+            return FileScrub(state, self._persistence, self._archiver, cut)
+
+    def _clear(self, scrub: FileScrub, target: ScrubRecord, is_stopping: bool) -> None:
+        scrub.clear_log()
+        scrub.clear_rows(waits_for_copies=not is_stopping)
+        scrub.truncate_wals()
+        if not self._events.redact():
+            raise Blocked("its event file cannot be written")
+        with self._state.lock:
+            scrub.check_current()
+            self._cleared = target.erased
+            self._problem = None
+
+    def _rebuild(self, scrub: FileScrub, limits: RebuildLimits) -> str | None:
+        """Rebuild the files that an earlier release wrote. Returns the reason if one is left."""
+        record = self._record
+        citizen_problem = None
+        state_problem = None
+        if record.is_citizen_file_old:
+            citizen_problem = self._persistence.disk.rebuild(limits.citizen_file)
+        if record.is_state_file_old:
+            state_problem = scrub.rebuild_state_file(limits.state_file)
+        if record.is_citizen_file_old or record.is_state_file_old:
+            scrub.truncate_wals()
+        with self._state.lock:
+            scrub.check_current()
+            self._record = self._record._replace(
+                is_citizen_file_old=citizen_problem is not None,
+                is_state_file_old=state_problem is not None,
+            )
+        self._save()
+        if (problem := citizen_problem or state_problem) is None:
+            return None
+        advice = "Run `paxos-ray renew` to get new files"
+        if self._state.surroundings.is_guest:
+            advice = "Stop the program and run `paxos-ray actors erase` again"
+        return f"an earlier release wrote one of its files, and {problem}. {advice}"
+
+    def _complete(self, scrub: FileScrub, target: ScrubRecord, problem: str | None) -> None:
+        if problem is not None and target.is_presumed:  # most islands never erased an actor
+            log.warning(
+                "if you erased actors before upgrading, %s may still contain their data: %s",
+                self._path.parent,
+                problem,
+            )
+            problem = None
+        with self._state.lock:
+            scrub.check_current()
+            self._problem = problem
+            if problem is None:
+                self._record = self._record._replace(scrubbed=target.erased)
+        self._save()
+
+    def _save(self) -> None:
+        """Write the record if it changed. After an error, the next call tries again."""
+        assert self._state.state_file is not None
+        with self._save_lock:
+            record = self._record
+            self._state.state_file.may_send_pages = not record.is_state_file_old
+            if record != self._saved and not self._state.has_ended:
+                try:
+                    write_record(self._path, record)
+                    self._saved = record
+                except StorageError as error:
+                    log.warning("the scrub's progress cannot be recorded: %s", error)
