@@ -29,8 +29,8 @@ TenantKey: TypeAlias = Annotated[str, IsTenantKey]
 
 An HTTP router with a `tenant` gives it the prefix that the key in the path
 gets, so `"bob"` arrives as `"acme/bob"`. It removes that prefix from results, and from the models
-and dataclasses that a run emits. A key without that prefix is shown as it is. For Python callers,
-type checkers, and a router without a `tenant`, this is a plain `str`.
+and dataclasses that a run emits. A key without that prefix is sent unchanged, with a warning in the
+log. For Python callers, type checkers, and a router without a `tenant`, this is a plain `str`.
 
 It works in the types of parameters, results and signals: inside of models, dataclasses,
 `TypedDict`s, tuples, lists, sets, the keys and values of dicts, and unions. A string that may be

@@ -5,10 +5,11 @@ model that is validated again does not get a second one, and shared defaults sta
 """
 
 import dataclasses
+import logging
 from collections import deque
 from collections.abc import Callable, Mapping
 from copy import copy
-from functools import cached_property
+from functools import cached_property, lru_cache
 from types import NoneType
 from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
@@ -20,6 +21,8 @@ from paxos_ray.http.bodies import MAX_DEPTH
 from paxos_ray.http.shapes import COLLECTIONS, MARK, Shape
 
 T = TypeVar("T")
+
+log = logging.getLogger("paxos_ray")
 
 _SCALARS: Final = frozenset((str, int, float, bool, NoneType))
 _UNTYPED: Final = Shape()
@@ -51,7 +54,19 @@ class TenantKeys(NamedTuple):
             raise _Mistake(error.errors()[0]["msg"], place) from None
 
     def _remove(self, key: Any, _: _Place) -> Any:
+        if isinstance(key, str) and key and not key.startswith(self.prefix):
+            _warn_of_foreign_key(self.prefix)
         return key.removeprefix(self.prefix) if isinstance(key, str) else key
+
+
+@lru_cache(maxsize=1024)  # once per tenant
+def _warn_of_foreign_key(prefix: str) -> None:
+    log.warning(
+        "a response contains a TenantKey without its client's prefix %r. The key was sent "
+        "unchanged, so it may reveal an actor of another tenant. If that is intended, declare "
+        "the value as str",
+        prefix,
+    )
 
 
 def with_integer_keys(annotation: Any) -> Any:
