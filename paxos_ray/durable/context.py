@@ -64,6 +64,9 @@ methods may fill their own group with this many messages of up to this size."""
 
 _ORDER_BYTES: Final = 100  # of a message or timer, besides its arguments
 _CHECKED_GRANTS: Final = 100
+_FOR_WORKFLOWS: Final = frozenset(
+    ("continue_as_new", "emit", "patched", "receive", "receive_all", "request", "run_id")
+)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -135,7 +138,7 @@ class ActorContext(CallingContext):
     if not TYPE_CHECKING:  # or a type checker would allow every name
 
         def __getattr__(self, name: str) -> Any:
-            if name in ("continue_as_new", "emit", "patched", "receive", "receive_all", "run_id"):
+            if name in _FOR_WORKFLOWS:
                 raise AttributeError(
                     f"{name!r} is for methods that are marked with @paxos_ray.workflow"
                 )

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from fastapi import Request
 
-Kind = Literal["call", "query", "start", "status", "events", "signal", "cancel"]
+Kind = Literal["call", "query", "start", "status", "events", "signal", "ask", "cancel"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +14,8 @@ class Action:
     """A request of this `kind` to the actor with this `key`, as the path has it: without a tenant.
 
     The kinds `"call"`, `"query"` and `"start"` have the `name` of their method. `"status"`,
-    `"events"`, `"cancel"` and `"signal"` have a `run_id`, and a signal has its `name`, too."""
+    `"events"`, `"cancel"`, `"signal"` and `"ask"` have a `run_id`, and the last two also have the
+    `name` of their signal or request."""
 
     kind: Kind
     key: str | int | UUID

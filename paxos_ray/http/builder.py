@@ -22,7 +22,7 @@ from paxos_ray.http.paths import escaped
 from paxos_ray.http.routes import EarlierName, UnknownRoute
 from paxos_ray.http.runs import EVENT_ID, Event, Runs
 from paxos_ray.http.shapes import Shape
-from paxos_ray.http.signatures import Signature, adapter_of
+from paxos_ray.http.signatures import ResultType, Signature, adapter_of
 from paxos_ray.http.tenant_keys import TenantKeys, with_integer_keys
 from paxos_ray.http.waiting import EventStream
 from paxos_ray.island.group_room import GroupRoom
@@ -125,21 +125,32 @@ class Builder:
 
     def add_signal(self, name: str, annotation: Any) -> None:
         """Add the route of a signal. Raises `InvalidArgument`."""
-        if not name or name.count("*") > 1 or re.search("[{}]", name):
-            raise InvalidArgument(
-                f"{name!r} is no name of a signal: it may have one *, and no {{}}"
-            )
-        schema = adapter_of(annotation, f"the signal {name!r}").json_schema()
-        null = {"type": "null"}
-        is_optional = schema in ({}, null) or null in schema.get("anyOf", ())
-        body = self._body(annotation or type(None), None if is_optional else _REQUIRED)
-        path = f"{_RUN}/signals/{escaped(name).replace('*', '{part}')}"
+        path, body = self._run_input("signal", name, annotation)
         signal = partial(Exchange.signal, shape=Shape(annotation))
         self._add(path, "signal", signal, body, name=name, status_code=204)
 
+    def add_request(self, name: str, value_type: Any, reply_type: Any) -> None:
+        """Add the route of a request. Raises `InvalidArgument`."""
+        path, body = self._run_input("request", name, value_type)
+        reply = ResultType(reply_type, f"the reply to {name!r}")
+        ask = partial(Exchange.ask, shape=Shape(value_type), reply=reply)
+        self._add(path, "ask", ask, body, name=name, response_model=reply_type or type(None))
+
+    def _run_input(self, noun: str, name: str, annotation: Any) -> tuple[str, inspect.Parameter]:
+        """The path and the body parameter of a signal or a request, as `noun` says."""
+        if not name or name.count("*") > 1 or re.search("[{}]", name):
+            raise InvalidArgument(
+                f"{name!r} is no name of a {noun}: it may have one *, and no {{}}"
+            )
+        schema = adapter_of(annotation, f"the {noun} {name!r}").json_schema()
+        null = {"type": "null"}
+        is_optional = schema in ({}, null) or null in schema.get("anyOf", ())
+        body = self._body(annotation or type(None), None if is_optional else _REQUIRED)
+        return f"{_RUN}/{noun}s/{escaped(name).replace('*', '{part}')}", body
+
     def add_unknown_names(self) -> None:
-        """Add the answer for methods and signals that are not served."""
-        for path in ("/{key}/{name}", _RUN + "/signals/{name}"):
+        """Add the answer for methods, signals and requests that are not served."""
+        for path in ("/{key}/{name}", _RUN + "/signals/{name}", _RUN + "/requests/{name}"):
             self._api.add_api_route(
                 path,
                 lambda: None,
@@ -224,7 +235,9 @@ class Builder:
         for name in re.findall(r"{(\w+)}", path):
             schemas[name].pop("default", None)
             described += [{"name": name, "in": "path", "required": True, "schema": schemas[name]}]
-        return [*described, _KEY_HEADER] if kind in ("call", "start", "signal") else described
+        return (
+            [*described, _KEY_HEADER] if kind in ("call", "start", "signal", "ask") else described
+        )
 
     def _action(self, kind: Kind, name: str | None, segments: Mapping[str, Any]) -> Action:
         try:

@@ -1,6 +1,7 @@
 """What each route of the router asks of the island."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
@@ -19,7 +20,7 @@ from paxos_ray.http.dependencies import Later
 from paxos_ray.http.paths import url_of_run
 from paxos_ray.http.runs import Runs, end_id
 from paxos_ray.http.shapes import Shape
-from paxos_ray.http.signatures import Signature
+from paxos_ray.http.signatures import ResultType, Signature
 from paxos_ray.http.waiting import EventStream, while_connected, within
 from paxos_ray.island.group_room import GroupRoom
 
@@ -112,6 +113,18 @@ class Exchange(NamedTuple):
 
     async def signal(self, shape: Shape) -> Response:
         """Send a signal to a run."""
+        await self._send_to_run(Run.signal_async, shape)
+        return Response(status_code=204)
+
+    async def ask(self, shape: Shape, reply: ResultType) -> Response:
+        """Send a request to a run, and respond with its reply."""
+        # `_send_to_run` enforces the timeout. This one also sets how long the reply is stored.
+        ask = partial(Run.ask_async, timeout_s=self.runs.timeout_s)
+        value = await self._send_to_run(ask, shape)
+        return _json(reply.json(value, self.runs.keys))
+
+    async def _send_to_run(self, send: Callable[..., Awaitable[Any]], shape: Shape) -> Any:
+        """Check that the run is served, and pass the body to a method of `Run`."""
         value = self.body if self.runs.keys is None else self.runs.keys.added(self.body, shape)
         run = self._run()
         options = self._key_options()
@@ -126,8 +139,7 @@ class Exchange(NamedTuple):
                 check = self.room.check_early_signal(self.group, len(self.request.canonical))
                 await within(self.runs.timeout_s, check)
         assert self.action.name is not None
-        await within(self.runs.timeout_s, run.signal_async(self.action.name, value, **options))
-        return Response(status_code=204)
+        return await within(self.runs.timeout_s, send(run, self.action.name, value, **options))
 
     async def cancel(self) -> Response:
         """Cancel a run."""

@@ -11,7 +11,7 @@ from paxos_ray import Run, RunOutput, RunStatus
 # The island stores what a run waits for only as a text for operators. That can quote errors, labels
 # and the keys of other tenants, so nothing of it is passed on but the names that these match.
 _STRING: Final = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
-_SIGNAL: Final = re.compile(rf"the signal ({_STRING})(?:, )?")
+_SIGNAL: Final = re.compile(rf"the (signal|request) ({_STRING})(?:, )?")
 _NAME: Final = r"([\w.:/<>-]+)(?=$|,| ''| at the actor )"  # after strings were emptied
 _STEPS: Final = re.compile(rf"(?:the step|the next attempt at) (?:{_NAME})?|[0-9,]+ steps ")
 
@@ -19,20 +19,23 @@ _STEPS: Final = re.compile(rf"(?:the step|the next attempt at) (?:{_NAME})?|[0-9
 class Wait(BaseModel):
     """Something that a run waits for."""
 
-    kind: Literal["signal", "step", "timer", "limit", "actor"] = Field(
+    kind: Literal["signal", "request", "step", "timer", "limit", "actor"] = Field(
         description="With `actor`, earlier calls or runs of its actor go first."
     )
-    name: str | None = Field(description="Of a signal, the only step, or the next to be retried.")
+    name: str | None = Field(
+        description="Of a signal, a request, the only step, or the next to be retried."
+    )
 
 
 def waits_of(status: RunStatus) -> list[Wait]:
-    """What a run waits for, with at most three of its signals."""
+    """What a run waits for, with at most three of its signals and requests."""
     text = status.waits_for or ""
     if status.state == "queued":
         return [Wait(kind="limit" if text.startswith("the limit ") else "actor", name=None)]
     waits = []
     while signal := _SIGNAL.match(text):
-        waits.append(Wait(kind="signal", name=literal_eval(signal[1])))
+        kind, name = signal.groups()
+        waits.append(Wait.model_validate({"kind": kind, "name": literal_eval(name)}))
         text = text[signal.end() :]
     text, _, _ = re.sub(_STRING, "''", text).partition("; ")
     if steps := _STEPS.match(text):

@@ -144,7 +144,9 @@ class UnknownRoute(APIRoute):
 
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer with 404."""
-        await problem(404, "No method or signal of this name is served.")(scope, receive, send)
+        await problem(404, "No method, signal or request of this name is served.")(
+            scope, receive, send
+        )
 
 
 class EarlierName(APIRoute):

@@ -27,6 +27,7 @@ def router(
     secret: str | bytes | None = None,
     methods: Iterable[str],
     signals: Mapping[str, Any] | None = None,
+    requests: Mapping[str, tuple[Any, Any]] | None = None,
     if_open: Mapping[str, Literal["queue", "join"]] | None = None,
     key_type: type[str | int | UUID] = str,
     dependencies: Sequence[params.Depends] = (),
@@ -49,6 +50,9 @@ def router(
       workflows are hidden, too.
     - `signals`: the type of each signal to serve, by its name; None if it has no value. A name may
       have one `*`, which stands for one or more characters.
+    - `requests`: the value type and the reply type of each request to serve, as in
+      `{"add": (Item, int)}`. Names work as for `signals`. The route waits for the reply, and
+      `errors` applies to the exceptions of `RunRequest.fail`.
     - `if_open`: what a start does if its actor has an open run of that workflow, by workflow name.
       With `"join"`, it returns that run. Defaults to `"queue"`, which adds another run.
     - `key_type`: the type of the actors' keys: `str`, `int` or `UUID`.
@@ -129,6 +133,7 @@ def router(
     workflows = {name: each for name, each in signatures.items() if kinds[name] == "workflow"}
     if signals and not workflows:
         raise InvalidArgument("signals need a workflow among the methods")
+    _check_requests(requests or {}, workflows)
     joining = _joining_workflows(if_open or {}, workflows)
     served = {name: kinds[name] for name in signatures}
     find_group = _finder_of(group, island, storage, secret, served, timeout_s)
@@ -148,8 +153,22 @@ def router(
     # A name goes before a pattern that fits it, too.
     for name, annotation in sorted((signals or {}).items(), key=lambda each: "*" in each[0]):
         builder.add_signal(name, annotation)
+    for name, types in sorted((requests or {}).items(), key=lambda each: "*" in each[0]):
+        builder.add_request(name, *types)
     builder.add_unknown_names()
     return api
+
+
+def _check_requests(requests: object, workflows: Mapping[str, Signature]) -> None:
+    if not isinstance(requests, Mapping) or not all(
+        isinstance(types, tuple) and len(types) == 2 for types in requests.values()
+    ):
+        raise InvalidArgument(
+            "requests must map each name to a value type and a reply type, such as "
+            "{'add': (Item, int)}"
+        )
+    if requests and not workflows:
+        raise InvalidArgument("requests need a workflow among the methods")
 
 
 def _joining_workflows(if_open: object, workflows: Mapping[str, Signature]) -> set[str]:

@@ -57,8 +57,7 @@ class Signature:
         self._names = {*fields, *schema["properties"]}  # with their aliases
         self._shape = Shape(self.arguments)
         self.returns: Any = hints.get("return", Any)
-        self.result = adapter_of(self.returns, f"the result of {name}")
-        self._result_shape = Shape(self.returns)
+        self._result = ResultType(self.returns, f"the result of {name}")
 
     def check_url(self, query: Iterable[str], sent: Any) -> None:
         """Refuses an argument in the URL, in whose place the method would get its default. `sent`
@@ -87,9 +86,21 @@ class Signature:
 
     def result_json(self, value: Any, keys: TenantKeys | None) -> bytes:
         """A result as JSON, with the keys as their tenant knows them. Raises `NotJson`."""
+        return self._result.json(value, keys)
+
+
+class ResultType:
+    """The type of a result or a reply. Raises `InvalidArgument` if JSON cannot express it."""
+
+    def __init__(self, annotation: Any, subject: str) -> None:
+        self._adapter = adapter_of(annotation, subject)
+        self._shape = Shape(annotation)
+
+    def json(self, value: Any, keys: TenantKeys | None) -> bytes:
+        """A value as JSON, with the keys as their tenant knows them. Raises `NotJson`."""
         if keys is None:
-            return encoded(value, self.result)
-        return encoded(value, self.result, partial(keys.removed, shape=self._result_shape))
+            return encoded(value, self._adapter)
+        return encoded(value, self._adapter, partial(keys.removed, shape=self._shape))
 
 
 def _warn_of_source(method: str, parameter: inspect.Parameter, hint: Any) -> None:

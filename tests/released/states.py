@@ -22,6 +22,7 @@ from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, alias_of
 from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
+from paxos_ray.machines.actors.schema.request_rows import OpenRequest, request_id_for
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
@@ -391,6 +392,21 @@ def retention(shop: Shop) -> None:
     assert KEY in snapshot["idle actors"][1]
 
 
+def replies(shop: Shop) -> None:
+    """Send a run two requests, and answer one."""
+    store = Store(shop).start()
+    store.change("start_run", KEY, "id", "add", b"", b"", True)
+    for key in "ab":
+        request = tuple(OpenRequest(request_id_for(key, "nonce"), key, 10_000, b"digest"))
+        asking = NAME, "actors.ask_run", (KEY, "id", request, b"signal", None)
+        shop.send(with_key(asking, key, 10_000, b"digest"))
+    host, epoch = store.fetch("epoch", SLOT)
+    reply = request_id_for("a", "nonce"), b"reply"
+    run = RunRow(SLOT, KEY, "id", "add", WAITING, entries=(b"start",), replies=(reply,))
+    store.change("commit_turns", host, [(SLOT, epoch, 1)], {"runs": [run.plain()]})
+    assert len(shop.replica._objects.messages.stores[NAME]._tables.open_requests) == 1
+
+
 def signal_keys(shop: Shop) -> None:
     """Send a run two signals with keys."""
     store = Store(shop)
@@ -521,6 +537,7 @@ def main() -> None:
         sources,
         inline_parts,
         erasure,
+        replies,
     ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))

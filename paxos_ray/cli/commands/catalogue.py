@@ -58,6 +58,7 @@ _RUNS = {
     "start": Command("commands.runs:start", cls=TakesNumbers),
     "show": Command("commands.runs:show", cls=TakesNumbers),
     "signal": Command("commands.runs:signal", cls=TakesNumbers),
+    "ask": Command("commands.runs:ask", cls=TakesNumbers),
     "cancel": Command("commands.runs:cancel", cls=TakesNumbers),
     "retry": Command("commands.runs:retry", cls=TakesNumbers),
     "restart-step": Command("commands.runs:restart_step", cls=TakesNumbers),

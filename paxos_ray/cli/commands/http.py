@@ -60,6 +60,14 @@ def http(
             "MODULE:CLASS; by default any JSON.",
         ),
     ] = None,
+    request: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--request",
+            metavar="NAME[=TYPE,TYPE]",
+            help="A request to serve, with the types of its value and its reply, as for --signal.",
+        ),
+    ] = None,
     join: Annotated[
         list[str] | None,
         typer.Option(
@@ -118,7 +126,7 @@ def http(
     with `deploy`. Do not start a server with --storage while its island waits to be restored, since
     it would launch that island itself.
 
-    --method, --signal, --join and --error can be repeated.
+    --method, --signal, --request, --join and --error can be repeated.
 
     Any address but loopback needs a token of at least 16 bytes in the variable
     PAXOS_RAY_HTTP_TOKEN. If that is set, each request must have it as its bearer token.
@@ -147,6 +155,7 @@ def http(
         token,
         show_progress,
         tuple(join or ()),
+        tuple(request or ()),
     )
     with _bind(listen, port) as listener:
         if folders.is_folder(address):
@@ -175,6 +184,7 @@ class _Api(NamedTuple):
     token: bytes | None
     show_progress: bool
     joins: tuple[str, ...] = ()
+    requests: tuple[str, ...] = ()
 
     def load(
         self, is_embedded: bool, folder: str | None = None, is_ray_client: bool = False
@@ -190,6 +200,7 @@ class _Api(NamedTuple):
         if unserved := [name for name in self.joins if name not in self.methods]:
             raise CommandError(f"--join {unserved[0]} needs --method {unserved[0]}", Exit.USAGE)
         signals = dict(map(_parse_signal, self.signals))
+        requests = dict(map(_parse_request, self.requests))
         errors = dict(map(_parse_error, self.errors))
 
         def make_app(island: paxos_ray.Island, key: bytes | None) -> ASGIApp:
@@ -201,6 +212,7 @@ class _Api(NamedTuple):
                 secret=key,
                 methods=self.methods,
                 signals=signals,
+                requests=requests,
                 if_open=dict.fromkeys(self.joins, "join"),
                 errors=errors,
                 key_type=_KEY_TYPES[self.key_type],
@@ -284,7 +296,17 @@ def _bind(listen: str, port: int) -> socket.socket:
 
 def _parse_signal(text: str) -> tuple[str, Any]:
     name, _, kind = text.partition("=")
-    return name, _SIGNAL_TYPES[kind] if kind in _SIGNAL_TYPES else imported(kind)
+    return name, _parse_type(kind)
+
+
+def _parse_request(text: str) -> tuple[str, tuple[Any, Any]]:
+    name, _, types = text.partition("=")
+    value_type, _, reply_type = types.partition(",")
+    return name, (_parse_type(value_type), _parse_type(reply_type))
+
+
+def _parse_type(kind: str) -> Any:
+    return _SIGNAL_TYPES[kind] if kind in _SIGNAL_TYPES else imported(kind)
 
 
 def _parse_error(text: str) -> tuple[Any, int]:

@@ -22,12 +22,14 @@ if TYPE_CHECKING:
 _MAX_PROBLEMS = 20
 _MAX_UNDER_WAY = 10
 SHOWN_NAMES = 20
-PROBLEM_EVENTS = "resume", "retry", "cancel", "unread signal"
+PROBLEM_EVENTS = "resume", "retry", "cancel", "unread signal", "unread request"
+_INPUT_EVENTS = "signal", "unread signal", "request", "unread request"
 TOTALS_COLUMNS = "Step", "Done", "Running", "Waiting", "Failed", "Cancelled", "Typical time"
 _UNITS_S = {"days": 86_400, "h": 3_600, "min": 60}
 _EVENT_NAMES = {
     "cancel": "asked to cancel",
     "retry": "retried",
+    "reply": "reply to",
     "resume": "went on after a replay",
 }
 
@@ -113,10 +115,14 @@ def event_name(event: RunEvent) -> str:
 
 
 def event_value(event: RunEvent, method: str) -> str:
-    """The call of a start, or the value of a signal; else empty."""
+    """The call of a start, or the value of a signal, a request or its answer; else empty."""
     if event.kind == "start":
         return texts.call(method, *(event.value or (None, {})))
-    return texts.literal(event.value) if event.kind in ("signal", "unread signal") else ""
+    if event.kind == "failed request":
+        return texts.plain(event.value, 200)
+    if event.kind == "reply" and event.value is not None:  # a large reply is not in the journal
+        return texts.literal(event.value)
+    return texts.literal(event.value) if event.kind in _INPUT_EVENTS else ""
 
 
 def history_lines(group: str, history: RunHistory, is_whole: bool) -> Iterator[str]:

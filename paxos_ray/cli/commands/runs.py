@@ -56,6 +56,7 @@ from paxos_ray.cli.commands.values import (
     MethodName,
     parse_argument,
     print_result,
+    reporting_errors_of,
     result_of,
     value_json,
     value_text,
@@ -266,6 +267,37 @@ def signal(
         print_json({**_run_json(name, run), "signal": signal})
     else:
         say(sent)
+
+
+def ask(
+    name: IslandName,
+    group: Group,
+    actor: Key,
+    id: RunId,
+    request: Annotated[str, typer.Argument(metavar="REQUEST", help="The name of the request.")],
+    value: Annotated[
+        str | None, typer.Argument(metavar="VALUE", help="Its value: text, unless --exact.")
+    ] = None,
+    key_type: OfType = KeyType.TEXT,
+    exact: Exact = False,
+    address: Address = None,
+    timeout: Timeout = TIMEOUT_S,
+    as_json: Json = False,
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Send a request to a run, and print its reply.
+
+    A timeout does not withdraw the request, so pass --idempotency-key if you may repeat it.
+    """
+    parsed = parse_signal_value(value, exact)
+    with _found(name, group, actor, id, key_type, address, timeout) as run:
+        folders.require_program(name, "runs ask")
+        with reporting_errors_of(f"the request {request!r}", value is not None and not exact):
+            reply = run.ask(request, parsed, timeout_s=timeout, idempotency_key=idempotency_key)
+    if as_json:
+        print_json({**_run_json(name, run), "request": request, **value_json(reply)})
+    elif reply is not None:
+        print_value(value_text(reply))
 
 
 def cancel(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -78,8 +80,15 @@ def result_of(
     response: Response[Any] | paxos_ray.Run[Any], method: str, timeout: float, got_text: bool
 ) -> Any:
     """The result of a call. Raises `CommandError` if the method has raised an exception."""
-    try:
+    with reporting_errors_of(method, got_text):
         return response.result(timeout_s=timeout)
+
+
+@contextmanager
+def reporting_errors_of(method: str, got_text: bool) -> Iterator[None]:
+    """Turn an exception from the user's code into a `CommandError`."""
+    try:
+        yield
     except Exception as error:
         if not isinstance(error.__cause__, paxos_ray.RemoteTraceback):
             raise

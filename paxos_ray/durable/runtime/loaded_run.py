@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -27,6 +27,7 @@ from paxos_ray.durable.workflows.function_check import FunctionCheck
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import InvalidArguments
 
 RUN_BYTES: Final = 12_000
 """The memory of a run that waits, without its journal and its large values."""
@@ -78,6 +79,16 @@ class _UserWorkflow:
             return self._class.mismatch_in(signal.payload)
         with moving_value(self.turn):
             return self._class.mismatch_in(signal.payload)
+
+    def load_error_of(self, signal: Entry) -> str:
+        """Why a signal's value cannot be loaded `strictly`; empty if it can."""
+        turn = self.turn if signal.payload.startswith(PLACEHOLDER) else None
+        try:
+            with nullcontext() if turn is None else moving_value(turn):
+                self._class.strictly().arguments(signal.payload)
+        except InvalidArguments as error:
+            return str(error)
+        return ""
 
     def _read(self, load: Callable[..., Any], payload: bytes, *arguments: Any) -> Any:
         content = large_values.content_of(payload)

@@ -121,17 +121,17 @@ def fail_read_requests(run_id: str, inbox: Inbox, effects: Effects) -> None:
 def _refusal(loaded: LoadedRun, signal: Entry) -> str:
     """Says why a run does not get a signal; empty if it does. Deploying new code may help an
     ordinary run to load a value, but not a pinned one, so there any error counts."""
-    is_request = signal.name.startswith(REQUEST_MARK)
-    kind = "request" if is_request else "signal"
+    if signal.name.startswith(REQUEST_MARK):  # its caller can be told, so any error counts
+        why = loaded.workflow.load_error_of(signal)
+        return why and f"cannot load this request: {why}. Send a value that its code knows"
     if not loaded.is_pinned:
         why = loaded.workflow.mismatch_in(signal)
-        return why and f"has not got this {kind}: {why}. Send it again with the present class"
+        return why and f"has not got this signal: {why}. Send it again with the present class"
     try:
         loaded.runner.code.strictly().arguments(signal.payload)
     except InvalidArguments as error:
-        repeat = "ask again" if is_request else "revive this message"
         return (
-            f"is pinned to version {loaded.runner.version}, and has not got this {kind}: {error}. "
-            f"Send a value that its code knows, or move the run and {repeat}"
+            f"is pinned to version {loaded.runner.version}, and has not got this signal: {error}. "
+            "Send a value that its code knows, or move the run and revive this message"
         )
     return ""

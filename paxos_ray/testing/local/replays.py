@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from typing_extensions import override
 
+from paxos_ray.client.home import AtHome
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turn_kinds import TurnKind
@@ -30,9 +31,11 @@ from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Entry, ends_with_retry
+from paxos_ray.durable.workflows.reaction import Answer
 from paxos_ray.durable.workflows.replay import Replay
 from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING
 from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.testing.determinism.diff import difference, digest, view
 from paxos_ray.testing.local.clock_watch import ClockWatch
 from paxos_ray.testing.local.plan import Plan
@@ -53,7 +56,7 @@ class _TracedRun(LoadedRun):
     def __init__(self, runner: Runner, turn: Turn, start: Entry) -> None:
         super().__init__(runner, turn, start)
         self.rows = list(turn.journal.rows) if turn.journal else []
-        self.sent: list[tuple[str, Outgoing | bytes]] = []
+        self.sent: list[tuple[str, Outgoing | Answer | bytes]] = []
         self.mistake = ""
         self.watch, self.harmless_findings = ClockWatch(runner.package), 0
         send, sent = self.execution.send, self.sent
@@ -66,6 +69,13 @@ class _TracedRun(LoadedRun):
             )
 
         self.execution.send = traced  # type: ignore[method-assign]
+        send_answer = self.execution.answer
+
+        def traced_answer(answer: Answer) -> None:
+            send_answer(answer)
+            sent.append((f"the caller of a request:{answer.request_id}", answer))
+
+        self.execution.answer = traced_answer  # type: ignore[method-assign]
 
     def ending(self) -> dict[str, Any]:
         """Copies of what the method leaves behind, by their descriptions."""
@@ -87,6 +97,11 @@ class _TracedRun(LoadedRun):
         """Compare two messages or outputs. Equal values, such as sets, can have unequal pickles."""
         if first == second:
             return True
+        if isinstance(first, Answer) and isinstance(second, Answer):
+            if first.error or second.error:  # their tracebacks and messages can contain addresses
+                return bool(first.error and second.error)
+            with AtHome(self.runner.island._client):
+                return digest(unpack_result(first.reply)) == digest(unpack_result(second.reply))
         if isinstance(first, tuple) and isinstance(second, tuple):
             return len(first) == len(second) and all(map(self.has_same_values, first, second))
         with suppress(InvalidArguments):  # they are no pickles

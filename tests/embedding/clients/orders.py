@@ -37,6 +37,14 @@ class Order:
             time.sleep(0.05)
         return file
 
+    @paxos_ray.workflow
+    async def quote(self):
+        while True:
+            request = await paxos_ray.context().request("quote")
+            paxos_ray.context().emit("asked")
+            await paxos_ray.context().receive("priced")
+            request.reply(request.value)
+
     def add_to(self, other):
         other.add()
         return other

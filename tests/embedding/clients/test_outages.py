@@ -43,6 +43,20 @@ def test_calls_wait_for_the_first_worker_to_deploy_their_group(shop):
     assert added.result(SOON_S) == 1
 
 
+@STOPS
+def test_a_request_gets_its_reply_from_the_next_worker(shop, how):
+    shop.start_worker()
+    run = shop.attach().actors("orders")["ann"].quote.start()
+    with ThreadPoolExecutor() as pool:
+        asked = pool.submit(run.ask, "quote", Item("rope"), timeout_s=SOON_S)
+        next(run.follow())
+        shop.stop_worker(how)
+        shop.start_worker()
+        run.signal("priced")
+        assert asked.result() == Item("rope")
+    assert run.status().outputs == 1
+
+
 def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
     monkeypatch.setattr(worker_proxy, "WARN_AFTER_S", 0.0)
     island = shop.attach()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.methods.start_methods import LARGE_VALUE
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.request_rows import NO_REPLY, OpenRequest
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -28,7 +29,6 @@ from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
-    PLAIN,
     TEXT,
     ArgumentKind,
     maybe,
@@ -38,13 +38,6 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 
 _REQUESTS: Final = rows_of(OpenRequest)
 _REQUEST: Final = ArgumentKind("a request", lambda value: _REQUESTS.fits([value]))
-_VALUE: Final = ArgumentKind(
-    "a digest and a reference",
-    lambda value: (
-        type(value) is tuple and len(value) == 2 and TEXT.fits(value[0]) and PLAIN.fits(value)
-    ),
-    PLAIN.depth,
-)
 
 
 class RequestMethods(StoreBase):
@@ -53,7 +46,7 @@ class RequestMethods(StoreBase):
     __slots__ = ()
 
     @since(Feature.REPLIES)
-    @change(key=TEXT, id=TEXT, request=_REQUEST, payload=BYTES, large_value=maybe(_VALUE))
+    @change(key=TEXT, id=TEXT, request=_REQUEST, payload=BYTES, large_value=maybe(LARGE_VALUE))
     def ask_run(
         self,
         context: Context,

@@ -53,7 +53,7 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_LARGE_VALUE: Final = ArgumentKind(
+LARGE_VALUE: Final = ArgumentKind(
     "a digest and a reference",
     lambda value: (
         type(value) is tuple and len(value) == 2 and TEXT.fits(value[0]) and PLAIN.fits(value[1])
@@ -79,7 +79,7 @@ class StartMethods(Kinship):
         parent=PARENT,
         in_parents_place=FLAG,
         attributes=GIVEN_ATTRIBUTES,
-        large_value=_LARGE_VALUE,
+        large_value=LARGE_VALUE,
         joins=FLAG,
     )
     def start_run(

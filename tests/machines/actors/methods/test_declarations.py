@@ -8,6 +8,7 @@ from paxos_ray.machines.actors.holdings import RELEASED_PER_STEP
 from paxos_ray.machines.actors.limits import admission
 from paxos_ray.machines.actors.runs import blocked, expiry, families, old_output, signal_keys
 from paxos_ray.machines.actors.runs.idle_actors import MAX_ASKED, ROWS_PER_ENTRY
+from paxos_ray.machines.actors.runs.open_requests import MAX_OPEN_REQUESTS
 from paxos_ray.machines.actors.runs.signal_keys import MAX_KEYS
 from paxos_ray.machines.actors.runs.timer_runs import MAX_FAILED_OF_GROUP, MAX_FAILED_OF_TIMER
 from paxos_ray.machines.actors.schema.cron_rows import PARKED_MS
@@ -87,6 +88,7 @@ def test_the_bounds_that_no_quick_test_reaches_are_the_same_in_each_release():
     assert MAX_DEAD_OF_TIMERS == MAX_FAILED_OF_GROUP == 10_000
     assert MAX_FAILED_OF_TIMER == 100
     assert MAX_KEYS == 100_000
+    assert MAX_OPEN_REQUESTS == 10_000
     assert MAX_RUN_BYTES == 256 << 20
     assert MAX_KEEP_MS == PARKED_MS == 1 << 50
     assert (BITMAP_RUNS, SMALL_BLOCK_RUNS, LARGE_BLOCK_RUNS) == (1_024, 128, 16_384)

@@ -1,0 +1,65 @@
+"""Stored requests are answered, and hosts that predate requests leave them unread."""
+
+from __future__ import annotations
+
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+from paxos_ray import testing
+from paxos_ray.machines.classes.deployed_class import PYTHON
+from tests.released import groups
+from tests.released.installed import unpacked
+from tests.released.replies import FILE
+from tests.support.soon import SOON_S
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(PYTHON != "3.11", reason="the code was compiled by Python 3.11"),
+]
+
+ON_OLD_HOST = """
+import pickle, runpy, sys
+from paxos_ray import Run, testing
+
+assert not hasattr(Run, "ask")
+groups = runpy.run_path(sys.argv[1])
+with testing.island(replay=False) as island:
+    desks = groups["adopt"](island, "desks", pickle.load(sys.stdin.buffer))
+    desks.run("a", "r").signal("go")
+    desks.run("b", "r").signal("add", "a signal")
+    desks.run("b", "r").signal("go")
+    island.kill_hosts()
+    island.advance(0)
+    status = desks.run("a", "r").status()
+    assert status.state == "paused", status
+    sys.stdout.buffer.write(groups["save"](island, "desks"))
+"""
+
+
+def test_stored_requests_are_answered():
+    with testing.island() as island:
+        run = groups.adopt(island, "desks", pickle.loads(FILE.read_bytes())).run("a", "r")
+        run.signal("go")
+        run.result(SOON_S)
+        assert [run.ask("add", value, idempotency_key=str(value)) for value in (3, 4)] == [3, 4]
+        answers = [
+            event for event in run.history().events if event.kind in ("reply", "failed request")
+        ]
+        assert [event.value for event in answers] == ["first", "ValueError: second", 3, 4]
+
+
+@pytest.mark.parametrize("release", ["0.14.0", "0.15.0"])
+def test_an_old_host_passes_a_request_on_unread(release):
+    command = [sys.executable, "-c", ON_OLD_HOST, groups.__file__]
+    saved = subprocess.check_output(command, input=FILE.read_bytes(), cwd=unpacked(release))
+    # Only the host is meant to be old: the citizens would have kept this table.
+    requests = pickle.loads(FILE.read_bytes())["open requests"]
+    with testing.island() as island:
+        desks = groups.adopt(island, "desks", pickle.loads(saved) | {"open requests": requests})
+        island.kill_hosts()
+        desks.run("b", "r").signal("go")
+        assert desks.run("b", "r").ask("add", 5, idempotency_key="5") == (5, ["a signal"])
+        assert desks.run("a", "r").ask("add", 3, idempotency_key="3") == 3
