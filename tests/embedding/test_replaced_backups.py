@@ -167,3 +167,15 @@ def test_the_last_copy_of_a_lost_value_is_kept(embed, island, url, monkeypatch, 
         island.backup(url, encrypt_to=KEY.public)
     copy = embed("copy", from_backup=url, decrypt_with=KEY.private)
     assert copy.large_map("files").get("logo") == marker("new")
+
+
+@only_remote
+def test_an_outage_during_the_cleanup_does_not_fail_the_backup(island, url, monkeypatch, caplog):
+    def write_then_fail(*arguments, write=writing._write_with_retries):
+        result = write(*arguments)
+        monkeypatch.setattr(f"{MEMORY}.ls", forbid)
+        return result
+
+    monkeypatch.setattr(writing, "_write_with_retries", write_then_fail)
+    island.backup(url)
+    assert "may remain" in caplog.text

@@ -53,6 +53,16 @@ def test_a_backup_is_restored_with_its_large_values(store, island, restore, targ
     assert copy.counter("sold").value() == 5 and copy.large_map("models").get("a") == value
 
 
+def test_overlapping_backups_leave_only_the_current_values(store, island):
+    url = f"{store.url}/shop.backup"
+    island.large_map("models").put("a", b"old")
+    island.backup(url)
+    island.large_map("models").put("a", b"new")
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(island.backup, [url] * 3))
+    assert paxos_ray.verify(url) and len(os.listdir(store.root / "shop.backup.values")) == 1
+
+
 def test_the_url_of_an_archive_is_not_a_pattern(s3, tmp_path, restore):
     island = paxos_ray.embed("shop", storage=tmp_path / "live", archive=f"{s3.url}/a[1]")
     island.counter("sold").increment(5)

@@ -28,6 +28,11 @@ log = logging.getLogger("paxos_ray")
 CLEANUP_TIMEOUT_S = 2.0
 """How long a failed backup waits for the store while it cleans up."""
 
+_LOCK_LOST = (
+    "this backup stalled, and another backup to the same file took over its large values. "
+    "Back up again"
+)
+
 _DRAFT_NAME = re.compile(rf"\.({FILE_NAME.pattern})\.\d+|\.paxos-ray-\d+-[0-9a-f]{{32}}")
 
 
@@ -71,19 +76,22 @@ class Replacement:
     def check_lock(self) -> None:
         """Raise `StorageError` if another backup may have deleted this one's values."""
         if self._is_locked and not self._lock.is_held():
-            raise StorageError(
-                self._folder,
-                "this backup stalled, and another backup to the same file took over its large "
-                "values. Back up again",
-            )
+            raise StorageError(self._folder, _LOCK_LOST)
 
     def delete_unused(self, has_lost_values: bool) -> None:
         """Delete the values that the new file does not need. Call this once it is in place."""
         if not self._is_locked:
             return
         needed = {value_name(digest, self._encryption) for digest in self._digests}
-        unused = self._stored_names() - needed - {key_file_of(name) for name in needed}
-        self.check_lock()  # after the listing, which then contains no later backup's files
+        try:
+            unused = self._stored_names() - needed - {key_file_of(name) for name in needed}
+            # Checked second, which proves that the listing contains no later backup's files.
+            is_held = self._lock.is_held()
+        except StorageError as error:
+            self._warn(error.why)
+            return
+        if not is_held:
+            raise StorageError(self._folder, _LOCK_LOST)
         if has_lost_values and (copies := set(filter(self._may_be_last_copy, unused))):
             self._warn("they may include the last copy of a value that the island has lost")
             unused -= copies
