@@ -109,6 +109,16 @@ def is_available(address: str | None) -> bool:
     return _effective_address(address) != "auto" or bool(local_clusters.clusters())
 
 
+def warn_if_expected(address: str | None) -> None:
+    """Warn that the command starts its own cluster, if the user asked for a running one."""
+    if is_named(address):
+        say(
+            "paxos-ray: the address `auto` found no running Ray cluster, so this command starts "
+            "its own. To fail instead, pass the cluster's address as HOST:PORT.",
+            style="yellow",
+        )
+
+
 def is_named(address: str | None) -> bool:
     """Whether the user has named a running cluster, by `--address` or `$RAY_ADDRESS`."""
     return address != LOCAL and bool(address or os.environ.get("RAY_ADDRESS"))

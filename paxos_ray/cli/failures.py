@@ -7,7 +7,7 @@ import sys
 import traceback
 
 import paxos_ray
-from paxos_ray.cli import cluster
+from paxos_ray.cli import cluster, secret
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.output.render import say
 from paxos_ray.machines.values.reprs import escaped
@@ -25,9 +25,22 @@ def report(error: Exception) -> Exit:
         return _report_error(Exit.NO_CLUSTER, *_with_address(str(error)).split("\n"))
     if isinstance(error, paxos_ray.InvalidClass):  # it can have the traceback of an import
         return _report_error(Exit.REFUSED, *_with_address(str(error)).split("\n"))
+    if isinstance(error, paxos_ray.WrongSecret):
+        return _report_error(Exit.REFUSED, _with_address(str(error)), *_secret_hints())
     if isinstance(error, paxos_ray.PaxosError):
         return _report_error(_exit_code(error), _with_address(str(error)))
     return _unexpected(error)
+
+
+def _secret_hints() -> list[str]:
+    source = "The secret file"
+    value = secret.current()
+    if value is None:
+        source = "PAXOS_RAY_SECRET"
+        value = os.fsencode(os.environ.get(source, ""))
+    if value == value.strip():
+        return []
+    return [f"{source} starts or ends with whitespace. Remove it, unless it is part of the secret."]
 
 
 def _exit_code(error: Exception) -> Exit:

@@ -108,6 +108,7 @@ class Credentials:
         if not hmac.compare_digest(signed[1:_HEAD_BYTES], self._signature(purpose, (body,))):
             raise WrongSecret(
                 f"wrong secret, or the handle belongs to another island with this name: {_ADVICE}"
+                ". Spaces and line breaks count as part of a secret"
             )
         return body
 
@@ -154,7 +155,8 @@ def credentials_of(island: str, secret: str | bytes | None) -> Credentials:
         return NO_SECRET
     if not isinstance(source, str | bytes):
         raise InvalidArgument(f"a secret must be bytes or a text, not a {type(source).__name__}")
-    encoded = source.encode() if isinstance(source, str) else source
+    # Under an ASCII locale, Python reads the non-ASCII bytes of a variable as surrogates.
+    encoded = source.encode(errors="surrogateescape") if isinstance(source, str) else source
     if len(encoded) < MIN_SECRET_BYTES:
         raise InvalidArgument(
             f"a secret must have at least {MIN_SECRET_BYTES} bytes, not {len(encoded)}"

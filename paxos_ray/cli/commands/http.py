@@ -233,6 +233,8 @@ def _serve_on_ray(
     listener: socket.socket,
 ) -> None:
     starts_ray = not cluster.is_available(address)
+    if starts_ray:
+        cluster.warn_if_expected(address)
     if starts_ray and storage is None:
         storage = ".paxos-ray"
     with cluster.embedded() if starts_ray else cluster.running(address):

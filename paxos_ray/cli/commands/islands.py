@@ -94,6 +94,8 @@ def run(
         code=Exit.USAGE,
     )
     is_embedded = not cluster.is_available(address)
+    if is_embedded:
+        cluster.warn_if_expected(address)
     with cluster.embedded() if is_embedded else cluster.running(address) as ray_cluster:
         with warnings.catch_warnings(record=True) as warned:
             for category in (

@@ -78,7 +78,7 @@ def recover(
             )
         )
         if not dry_run:
-            if prospect.refused is None and not yes:
+            if prospect.refused is None and not prospect.lives and not yes:
                 _confirm(prospect)
             with advice.on_timeout(lambda: advice.recovering(name, secret.current(), address)):
                 prospect = paxos_ray.recover(
@@ -121,6 +121,8 @@ def _show(prospect: Prospect, console: Console) -> None:
 def _notes(prospect: Prospect) -> list[str]:
     if prospect.refused is not None:
         return [f"Cannot be recovered: {prospect.refused}."]
+    if prospect.lives:
+        return ["A majority is alive, so recovery only restarts the coordinator. No data is lost."]
     lines = [f"The recovered island continues after position {prospect.goes_on_after}."]
     if prospect.decided is not None:
         lines.append(f"Committed by the recovery: {prospect.decided}.")

@@ -94,7 +94,10 @@ def erase(
 def _cluster_to_search(address: str | None) -> AbstractContextManager[cluster.Place]:
     """The running cluster, or a new one on this machine if there is none."""
     folders.refuse(address, "this command takes its folder without --address", code=Exit.USAGE)
-    return cluster.running(address) if cluster.is_available(address) else cluster.embedded()
+    if cluster.is_available(address):
+        return cluster.running(address)
+    cluster.warn_if_expected(address)
+    return cluster.embedded()
 
 
 def _confirm_erase(storage: str, island: StoredIsland) -> None:

@@ -9,6 +9,7 @@ import codecs
 import logging
 import os
 import re
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -82,6 +83,7 @@ def read_variables(paths: Sequence[str], overrides: Mapping[str, str]) -> Variab
             if line.name in overrides:
                 continue
             if (value := _value_of(line, {**os.environ, **values})) is not None:
+                _check_encodable(line, value)
                 values[line.name] = value
     size = sum(len(os.fsencode(name + value)) for name, value in values.items())
     if paths and size > MAX_VARIABLES_BYTES:
@@ -99,6 +101,17 @@ def names_in(path: str) -> set[str]:
     bindings = parse_stream(_stream(path, _read(path)))
     # The last line of a key in Base64 looks like a name with the value "=".
     return {each.key for each in bindings if each.key and (each.value or "").strip("=")}
+
+
+def _check_encodable(line: _Line, value: str) -> None:
+    try:
+        os.fsencode(line.name + value)
+    except UnicodeEncodeError:
+        raise InvalidArgument(
+            f"{line.place} contains a character that this process cannot put in an environment "
+            f"variable, because its locale uses {sys.getfilesystemencoding()}. Start it with "
+            "PYTHONUTF8=1 or LC_ALL=C.UTF-8"
+        ) from None
 
 
 def _read(path: str) -> bytes:
