@@ -1,7 +1,7 @@
 """Settings and fixtures for all tests.
 
-Plain `pytest` runs the tests that are not marked `slow`, in several processes. The tests of one
-process share one Ray, since it takes seconds to start."""
+Plain `pytest` runs the quick suite (`support/quick_suite.py`) in several processes. The tests of
+one process share one Ray, since it takes seconds to start."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from hypothesis import HealthCheck, Phase, settings
 from ray._private import auto_init_hook
 
 from paxos_ray.machines.pickling import user_modules
-from tests.support import gate_parts
+from tests.support import gate_parts, quick_suite
 from tests.support.bytecode import compile_share
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
@@ -115,6 +115,23 @@ def names_files(config: pytest.Config) -> bool:
     return all(argument.partition("::")[0].endswith(".py") for argument in config.args)
 
 
+def runs_whole_suite(config: pytest.Config) -> bool:
+    """Whether the command line names no particular files or folders."""
+    return all(Path(argument).resolve() in (ROOT, ROOT / "tests") for argument in config.args)
+
+
+def is_left_out(config: pytest.Config, file: Path) -> bool:
+    """Whether this is a run of the quick suite, which does not need to import this test file."""
+    is_quick = config.option.markexpr == QUICK and runs_whole_suite(config)
+    return is_quick and not quick_suite.is_listed(file)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if collection_path.match("test_*.py") and is_left_out(config, collection_path):
+        return True
+    return None  # pytest's own rules decide
+
+
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """One process more than there are cores, since tests often wait. Tests that the command line
     names run in pytest's own process."""
@@ -173,7 +190,9 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     try:
         if worker := getattr(session.config, "workerinput", None):
             number = int(worker["workerid"].removeprefix("gw"))
-            compile_share(session.config, number, worker["workercount"])
+            files = sorted((ROOT / "tests").rglob("test_*.py"))
+            needed = [file for file in files if not is_left_out(session.config, file)]
+            compile_share(session.config, needed[number :: worker["workercount"]])
         return (yield)
     finally:
         gc.collect()
@@ -183,10 +202,15 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects tests by their marks
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the tests that use Ray, and choose their order and which of them share a process.
+    """Add the automatic marks, and choose the order of the tests and which share a process.
 
     The tests of one file stay together, and so do all tests that need network namespaces. The
     quick tests start Ray in only one process, since few of them need it."""
+    if runs_whole_suite(config):
+        for item in items:
+            if not quick_suite.is_listed(item.path) and not item.get_closest_marker("slow"):
+                item.add_marker(pytest.mark.slow)
+                item.add_marker(pytest.mark.extended)
     for item in items:
         if RAY_FIXTURES.intersection(getattr(item, "fixturenames", ())):
             item.add_marker(pytest.mark.ray)

@@ -7,6 +7,7 @@ import re
 import pytest
 
 from tests.support.gate_parts import PARTS, TESTS, part_of, parts_in
+from tests.support.quick_suite import QUICK_PATHS
 
 GATE = TESTS.parent / ".ci" / "run"
 
@@ -42,3 +43,7 @@ def test_each_entry_names_tests_that_exist() -> None:
 def test_the_narrowest_entry_decides_and_its_file_is_collected(test: str, part: str) -> None:
     assert part_of(test) == part
     assert part in parts_in(test.partition("::")[0])
+
+
+def test_the_quick_suite_lists_existing_paths() -> None:
+    assert [path for path in QUICK_PATHS if not path.exists()] == []

@@ -53,3 +53,23 @@ jobs:
       - name: Show the version of Ray
         if: ${{ !cancelled() }}
         run: .venv/gate/newest/bin/pip show ray
+
+  # The gate needs Linux, so macOS runs only the README's two commands.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    env:
+      RAY_USAGE_STATS_ENABLED: "0"
+      AWS_EC2_METADATA_DISABLED: "true"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - name: Keep Ray from probing cloud metadata addresses
+        run: echo '{}' > ~/ray_bootstrap_config.yaml
+      - run: python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/paxos-ray demo
+      - run: python3 -m venv .venv && .venv/bin/pip install '.[test]' && .venv/bin/pytest

@@ -14,6 +14,8 @@ import pytest
 TESTS = Path(__file__).resolve().parents[1]
 
 PARTS = {
+    # The tests with the mark of this name, in any folder: see `quick_suite`.
+    "extended": [],
     "slow": [
         # These need Ray, unlike the other tests of their folders.
         "machines/pickling/test_http_credentials.py",
@@ -71,7 +73,7 @@ def part_of(name: str) -> str:
 def parts_in(file: str) -> set[str]:
     """The parts to which the tests of a file can belong."""
     named = {part for entry, part in _PART_OF_ENTRY.items() if _contains(file, entry)}
-    return {part_of(file), *named}
+    return {part_of(file), *named, "extended"}
 
 
 def _contains(outer: str, inner: str) -> bool:
@@ -90,6 +92,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     chosen, others = [], []
     for item in items:
         part = part_of(f"{_name_of(item.path)}::{item.name}")
+        if item.get_closest_marker("extended"):
+            part = "extended"
         (chosen if part == config.getoption("part") else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = chosen

@@ -43,7 +43,8 @@ def make_lean(parameters: Any, head: bool = True) -> None:
     settings from the `head`."""
     from ray._private import ray_constants, services
 
-    parameters.setup_worker_path = str(HERE / "forked_worker.py")
+    if sys.platform == "linux":  # macOS's system libraries are not safe to use after a fork
+        parameters.setup_worker_path = str(HERE / "forked_worker.py")
     parameters.ray_client_server_port = None  # with grpcio, `ray start --head` would serve one
     if head:
         parameters._system_config = QUIET | (parameters._system_config or {})

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 from pathlib import Path
 
+from paxos_ray import system
 from tests.support.soon import until
 
 
@@ -13,7 +15,11 @@ def suspend(pid: int) -> None:
     """Send SIGSTOP, and wait until all threads have stopped. Linux gives the signal to one thread,
     and until that one gets the processor, the others can still answer calls."""
     os.kill(pid, signal.SIGSTOP)
-    until(lambda: all(map(_has_stopped, Path(f"/proc/{pid}/task").iterdir())))
+    if system.LINUX:
+        until(lambda: all(map(_has_stopped, Path(f"/proc/{pid}/task").iterdir())))
+    else:
+        command = ["ps", "-o", "state=", "-p", str(pid)]
+        until(lambda: subprocess.check_output(command).strip().startswith((b"T", b"Z")))
 
 
 def _has_stopped(thread: Path) -> bool:
