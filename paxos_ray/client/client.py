@@ -41,7 +41,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
-from paxos_ray.machines.errors import Malformed
+from paxos_ray.machines.errors import Malformed, step_erased
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import kind_in_name, without_key
 from paxos_ray.wire.codec import seal, unseal
@@ -178,6 +178,13 @@ class Client:
 
     def _write_admitted(self, operation: Operation, weight: int) -> Response[Any]:
         response: Response[Any] = Response(weight)
+        if (step := current_step.get()) is not None:
+            allowed = step._allowed_write(operation)  # noqa: SLF001 - not for users
+            if allowed is None:
+                self.flow_control.leave(weight, 1)
+                response.set_error(step_erased())
+                return response
+            operation = allowed
         response.may_repeat = repeater_for(operation)
         trace(self.island, operation, response)
         if self.level < Feature.NAMED_FIELDS:
@@ -186,7 +193,7 @@ class Client:
             self.on_send(None)
         if self._closed is not None:
             self._fail_closed(response)
-        elif (current_step.get() or task_of_step.get()) and (writes := waiting_writes()):
+        elif (step or task_of_step.get()) and (writes := waiting_writes()):
             send = partial(self._queue_write, operation, response)
             writes.add((self.island, target_of(operation)), response, send, self.flow_control)
         else:

@@ -9,7 +9,7 @@ from concurrent.futures import Future, wait
 from datetime import date
 from functools import partial
 from sys import maxsize
-from typing import Any, Generic, Literal, TypeVar, cast, overload
+from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -50,6 +50,7 @@ from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
 from paxos_ray.machines.actors.schema.rows import DeadMail
 from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
+from paxos_ray.machines.actors.schema.step_rows import ERASED, AttemptRecord
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import CircularCall, InvalidClass, WrongRunState, island_held
 from paxos_ray.machines.level import Feature
@@ -81,6 +82,9 @@ _WAITING_WARNING = (
 _DETACHED_HINT = ". A deployment does not wait for a step with step.options(detached=True)"
 
 log = logging.getLogger("paxos_ray")
+
+_FENCE_TIMEOUT_S: Final = 10.0
+_FENCE_POLL_INTERVAL_S: Final = 0.02
 
 
 class Actors(Messages, Generic[T]):
@@ -197,6 +201,10 @@ class Actors(Messages, Generic[T]):
         actors are left alone, even if they are its children. The guide to erasing says where copies
         stay.
 
+        A step that keeps running can store no more data: its writes raise `ActorErased`. It can
+        still release locks and permits and return queue items. This method waits up to ten seconds
+        for detached steps to learn of the erasure.
+
         A large actor is erased over many entries of the log. If this is interrupted, or raises
         `TimedOut`, call it again. It also works while the island is held or full. Raises
         `UpgradeNeeded`, and `CircularCall` in the actor's own methods and steps."""
@@ -208,6 +216,32 @@ class Actors(Messages, Generic[T]):
         has_work = bool(found["messages"] or found["run"])
         has_existed = found["state"] is not None or has_work
         has_host = bool(found["host"])
+        had_processes = has_host and bool(self._detached_attempts(encoded))
+        has_existed |= self._erase_once(key, has_host, deadline)
+        if had_processes or (has_host and self._detached_attempts(encoded)):
+            self._wait_until_fenced(encoded, deadline)
+            self._erase_once(key, has_host, deadline)  # they may have written in the meantime
+        return has_existed
+
+    def _detached_attempts(self, encoded_key: str) -> list[AttemptRecord]:
+        attempts = self._read(query_of(self.name, Store.attempts, [encoded_key]), TIMEOUT_S)
+        return [AttemptRecord._make(record) for _, record in attempts]
+
+    def _wait_until_fenced(self, encoded_key: str, deadline: Deadline) -> None:
+        """Wait for an actor's detached steps to confirm its erasure. A process that is dead or runs
+        an earlier release never confirms, so the wait is limited."""
+        patience = Deadline(_FENCE_TIMEOUT_S)
+        while any(record.shortage == ERASED for record in self._detached_attempts(encoded_key)):
+            if patience.expired:
+                return
+            if deadline.expired:
+                raise TimedOut("a detached step has not confirmed the erasure: call erase again")
+            time.sleep(_FENCE_POLL_INTERVAL_S)
+
+    def _erase_once(self, key: ActorKey, has_host: bool, deadline: Deadline) -> bool:
+        """Remove all of an actor's current data, and return whether the store removed any rows."""
+        encoded = encode_key(key)
+        has_existed = False
         if has_host:  # or the store would have to interrupt the other actors of the slot
             self._ask_host(key, FORCE_DELETE, deadline.timeout_s(), FOR_ERASURE)
         cursor: Fields | None = tuple(ErasureCursor(was_deleted=has_host))

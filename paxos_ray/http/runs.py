@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import AsyncGenerator, Mapping
-from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar, Union
 
@@ -10,7 +9,14 @@ from pydantic import BaseModel, Field
 
 import paxos_ray
 from paxos_ray import Run, RunFollower, RunStatus
-from paxos_ray.http.problems import Errors, NotJson, Problem, is_from_method, problem_of_run
+from paxos_ray.http.problems import (
+    Errors,
+    NotJson,
+    Problem,
+    is_from_method,
+    problem_of,
+    problem_of_run,
+)
 from paxos_ray.http.progress import Wait, latest_output, waits_of
 from paxos_ray.http.signatures import Signature, plain
 from paxos_ray.http.tenant_keys import TenantKeys
@@ -56,9 +62,10 @@ class Event(BaseModel):
     """A server-sent event."""
 
     id: str = Field(pattern=EVENT_ID)
-    event: Literal["output", "reset", "unreadable", "end"]
+    event: Literal["output", "reset", "unreadable", "end", "gone"]
     data: str = Field(
-        description="JSON: the status at the end, else value, step, keep and dropped."
+        description="JSON: the status for end, a problem for gone, else value, step, keep and "
+        "dropped."
     )
 
 
@@ -129,11 +136,11 @@ class Runs(NamedTuple):
         return StatusWithProgress(**dict(described), latest_output=output, waits_for=waits)
 
     async def events(self, run: Run[Any], after: int) -> AsyncGenerator[bytes, None]:
-        """The events after an offset, up to `end`. An error of the island breaks them off, and the
-        client learns of it when it reconnects."""
+        """The events after an offset, up to `end` or `gone`. An island error breaks them off, and
+        the client learns of it when it reconnects."""
         yield RECONNECT
         follower = run.follow(after, timeout_s=PING_INTERVAL_S)
-        with suppress(paxos_ray.PaxosError):
+        try:
             while True:
                 while event := await _next_event(follower, self.keys):
                     yield event
@@ -143,6 +150,11 @@ class Runs(NamedTuple):
             described = await self.describe(run, status)
             if described.state == status.state:
                 yield _event("end", end_id(status), described.model_dump(exclude_defaults=True))
+        except paxos_ray.UnknownRun as error:
+            problem = problem_of(error, self.errors)
+            yield _event("gone", follower.offset, problem.model_dump(exclude_defaults=True))
+        except paxos_ray.PaxosError:
+            return
 
 
 def end_id(status: RunStatus) -> str:

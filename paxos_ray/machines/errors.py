@@ -210,7 +210,9 @@ class UnknownActor(MachineError, LookupError):
 
 class ActorErased(MachineError):
     """The call, message, start or signal repeats one from before `Actors.erase`, by its idempotency
-    key or its run's id. It has had no effect, and the first one's result is gone."""
+    key or its run's id. It has had no effect, and the first one's result is gone.
+
+    A step that is still running when its actor is erased also gets this error when it writes."""
 
 
 class UnknownRun(MachineError, LookupError):
@@ -247,6 +249,14 @@ def actor_erased() -> ActorErased:
     return ActorErased(
         "the call was not applied: its idempotency key or its run's id was used before its actor "
         "was erased. New work needs another key or id"
+    )
+
+
+def step_erased() -> ActorErased:
+    """The error for a write by a step whose actor was erased."""
+    return ActorErased(
+        "the call was not applied: this step's actor was erased, so the step can store no more "
+        "data. Release what it holds and return"
     )
 
 

@@ -299,6 +299,9 @@ class Feature:
     """A schedule has a policy for missed times, and follows a clock that is set far back."""
     SIGNAL_BACKLOGS: Final = 20
     """The signals for a queued or paused run can use only half of the free message capacity."""
+    ERASED_WORK: Final = 20
+    """An erasure fences the actor's running steps, marks its queued runs, and finds hashed keys. A
+    method's start with an erased id is a dead message."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

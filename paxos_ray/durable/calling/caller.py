@@ -33,6 +33,7 @@ from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
 from paxos_ray.durable.calling.worker_reads import read_from_worker
 from paxos_ray.durable.data.deployment_fields import About, source_of
 from paxos_ray.durable.data.protocol import (
+    DELETE,
     NO_RESULT,
     RUN_STARTED,
     STOPPING,
@@ -44,6 +45,7 @@ from paxos_ray.durable.data.protocol import (
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import step_erased
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.retry import Deadline, spawn
@@ -151,9 +153,13 @@ class ActorCaller:
         if self._client.on_send is not None:
             self._client.on_send((self._name, call.key, call.method, call.payload))
         error = self._client.closed_by
+        step = current_step.get()
         if error is not None:
             call.response.set_error(error)
-        elif (current_step.get() or task_of_step.get()) and (writes := _writes_for(call)):
+        elif step is not None and step._is_erased() and call.method not in (DELETE, *STOPPING):  # noqa: SLF001
+            self._client.flow_control.leave(call.response.weight, 1)
+            call.response.set_error(step_erased())  # even a query could create an actor
+        elif (step or task_of_step.get()) and (writes := _writes_for(call)):
             client = self._client
             target = client.island, self._name, call.key
             methods = self.about["methods"] if self.about else {}

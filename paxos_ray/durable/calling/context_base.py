@@ -34,6 +34,7 @@ from paxos_ray.machines.actors.calls import Change
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
+from paxos_ray.machines.operations import Operation
 
 
 class CallingContext(HandleContext):
@@ -131,6 +132,14 @@ class CallingStep(CallingContext):
 
     def _may_repeat(self) -> bool:
         """Whether a call with a key, or a query, may be sent again after its session has ended."""
+        raise NotImplementedError
+
+    def _is_erased(self) -> bool:
+        """Whether the step's actor was erased, so that the step must call no more actors."""
+        raise NotImplementedError
+
+    def _allowed_write(self, operation: Operation) -> Operation | None:
+        """The operation to send for a write, or None if an erasure forbids the write."""
         raise NotImplementedError
 
     def _waiting_writes(self) -> WaitingWrites:

@@ -77,7 +77,7 @@ class ActorReads:
             actor.has_concurrent = True
             # A forced deletion does not wait for a run. When it arrived, this one was not known.
             if any(turn.method == FORCE_DELETE for turn in actor.queue):
-                self._runs.end(actor, "its actor was deleted")
+                self._runs.end_for_deletion(actor)
         actor.was_loaded = True
         actor.end_wait(Wait.STATE)
         self._turns.advance(actor)

@@ -171,6 +171,12 @@ class StoppedAttempts:
             run.to_undo.clear()
             run.to_overtake.clear()
 
+    def of_actor(self, key: str) -> Iterator[Attempt]:
+        """The stopped attempts of all of an actor's runs."""
+        for (actor_key, _), run in self._runs.items():
+            if actor_key == key:
+                yield from run.followed
+
     def awaited(self) -> Iterator[Attempt]:
         """The attempts for which steps or retries wait now."""
         for run in self._runs.values():

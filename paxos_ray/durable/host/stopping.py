@@ -46,8 +46,11 @@ def stop(turns: Turns, call: Turn) -> None:
         id, name = pickle.loads(call.payload)
         found = _restart_step(turns, actor, id, name)
     else:
-        if FOR_ERASURE.encode() in call.payload:
+        actor.was_erased = FOR_ERASURE.encode() in call.payload
+        if actor.was_erased:
             turns.recorder.record_erased(actor, _unanswered_keys(turns, actor))
+            _fence_steps(turns, actor)
+            actor.dropped_until = max(actor.dropped_until, actor.slot.cursor)
         placeholders = _take_placeholders(actor)  # their calls may arrive after the deletion
         _clear(turns, actor)
         turns.placeholders.on_deleted(actor)
@@ -91,6 +94,13 @@ def _restart_step(turns: Turns, actor: Actor, run_id: str, name: str) -> int:
     return turns.runs.steps.restart(actor.run, name)
 
 
+def _fence_steps(turns: Turns, actor: Actor) -> None:
+    """Keep an actor's steps from writing. This precedes their stop, which runs `finally` blocks."""
+    running = () if actor.run is None else actor.run.attempts
+    for attempt in (*running, *turns.runs.steps.stopped.of_actor(actor.key)):
+        attempt.is_erased = True
+
+
 def _unanswered_keys(turns: Turns, actor: Actor) -> list[Keyed]:
     """The idempotency keys of the calls that an actor has yet to answer."""
     calls = filter(None, (actor.turn, *actor.queue))
@@ -117,7 +127,7 @@ def _clear(turns: Turns, actor: Actor) -> None:
     # The queue comes first, or the end of the present turn would begin the next one.
     turns.discard(actor, lambda turn: None if turn.method in _DELETIONS else outcome_of(turn))
     if actor.run is not None:
-        turns.runs.end(actor, "its actor was deleted")
+        turns.runs.end_for_deletion(actor)
     if actor.turn is not None:
         turns.abort(actor.turn, outcome_of(actor.turn))
     _cancel(turns, actor)  # the queries on copies

@@ -16,6 +16,7 @@ from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.machines.actors.schema.step_rows import (
     CLAIMED,
+    ERASED,
     AttemptName,
     AttemptView,
     Callee,
@@ -57,6 +58,7 @@ class AttemptReports:
         self._digest = b""  # of the last checkpoint
         self._has_progress = False  # the report that is under way has a changed one
         self._is_drain_noted = False
+        self.must_confirm_erasure = False
         self._has_room_elsewhere = False
         self._ready_entries = 0  # the store knows the callees from before this many entries
         self.noted_callees: set[Callee] = set()
@@ -87,6 +89,8 @@ class AttemptReports:
         """The next report to an island of this feature `level`, or a query if there is nothing to
         report."""
         self._has_progress = False
+        if self.must_confirm_erasure and not self.entries:  # those may predate the erasure
+            return change_of(self._group, Store.confirm_erasure, self._name)
         if self._attempt.drain_ms is not None and not self._is_drain_noted:
             self._is_drain_noted = True
             return change_of(self._group, Store.note_drain, self._name, self._claimant)
@@ -134,6 +138,9 @@ class AttemptReports:
             self.must_end = True
             return
         self.is_island_full = view.is_island_full
+        self.must_confirm_erasure = view.record.shortage == ERASED
+        if self.must_confirm_erasure:
+            attempt.is_erased = True
         if view.record.stop_ms:
             self.must_end = view.record.stop_ms <= now_ms
             if not attempt.is_over:

@@ -254,7 +254,8 @@ class AttemptProcess:
         try:
             while not reports.must_end:
                 self._has_news.clear()
-                if not (reports.entries or reports.has_new_callees(self._client.level)):
+                has_report = reports.entries or reports.must_confirm_erasure
+                if not (has_report or reports.has_new_callees(self._client.level)):
                     with suppress(TimeoutError):
                         await asyncio.wait_for(self._has_news.wait(), self._poll_s)
                 answer = await ask_island(self._client, reports.next(self._client.level))

@@ -198,6 +198,8 @@ class StepRunner:
 
     def _store_result(self, attempt: Attempt, entry: Entry) -> Entry:
         """Store a result as a large value. Returns the entry with its placeholder, or a failure."""
+        if attempt.is_erased:
+            return Entry(CANCEL)
         try:
             return self._values.store(attempt, entry)
         except BaseException as error:  # noqa: BLE001 - the method gets it, whatever it is
@@ -296,6 +298,9 @@ class StepRunner:
             repeats.pop(attempt.context, None)
         if step_grants:
             warn_of_kept_grants(attempt, entry, self._runner.warn)
+        if attempt.is_erased:  # its result or error must not reach the log
+            attempt.has_noticed = True
+            entry = Entry(CANCEL)
         return entry._replace(time_ms=self._runner.now_ms()) if attempt.is_over else entry
 
 

@@ -10,6 +10,8 @@ to find actors that wait for each other, and to let an undo wait for work that s
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -17,10 +19,12 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.durable.calling.context_base import CallingStep
+from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
+from paxos_ray.durable.workflow_contexts.erased_writes import without_data
 from paxos_ray.durable.workflows.failed_children import FailedChildren
 from paxos_ray.durable.workflows.journal import (
     Version,
@@ -30,6 +34,8 @@ from paxos_ray.durable.workflows.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.handles.sending import Call
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import with_holder
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.call_digest import call_digest, content_digest
@@ -40,12 +46,16 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     format_error,
 )
+from paxos_ray.machines.operations import Operation
+from paxos_ray.wire.errors import PaxosError
 
 MAX_KEYS: Final = 10_000
 """The most idempotency keys of one attempt at a step. All calls of an island share their room."""
 
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 """How long a key lasts that no step retains: a day."""
+
+_ERASURE_CHECK_TIMEOUT_S: Final = 10.0
 
 
 class StepCalls(ContextOfRun, CallingStep):
@@ -72,6 +82,35 @@ class StepCalls(ContextOfRun, CallingStep):
     def _is_cleanup(self) -> bool:
         step = self._attempt.step
         return step.is_cleanup or step.options.undo
+
+    # -- after an erasure -----------------------------------------------------------------------
+
+    def _is_erased(self) -> bool:
+        attempt = self._attempt
+        if attempt.is_over and not attempt.is_erased:
+            # Nobody tells a host about an erasure once it has lost the actor's slot.
+            is_uninformed = (
+                attempt.is_abandoned if attempt.is_detached else attempt.actor.slot.forgotten
+            )
+            if is_uninformed and _may_block() and self._is_fenced_in_store():
+                attempt.is_erased = True
+        return attempt.is_erased
+
+    def _allowed_write(self, operation: Operation) -> Operation | None:
+        if not (self._attempt.is_over or self._attempt.is_erased):
+            return operation
+        allowed = without_data(operation)
+        return allowed if allowed is operation or self._is_erased() else operation
+
+    def _is_fenced_in_store(self) -> bool:
+        """Look up an unused key of this step, which counts as erased if its run does."""
+        island = self._group.island
+        key = with_holder("", self._step_holder_on(island.name))
+        query = query_of(self._group.name, Store.fetch, [("result or quota", key)])
+        with suppress(PaxosError):  # an outage must not fail a step's write
+            (found,) = call_store(island._client, query, _ERASURE_CHECK_TIMEOUT_S)  # noqa: SLF001
+            return isinstance(found, tuple) and RESULT_ERASED in found
+        return False
 
     # -- calls that must be applied once --------------------------------------------------------
 
@@ -194,3 +233,12 @@ class StepCalls(ContextOfRun, CallingStep):
         changes = (each for each in calls if each[0] not in self._queries)
         called = [target for response, target in changes if target and not response.done()]
         return [*called, *self._waits.copy().values()]
+
+
+def _may_block() -> bool:
+    """Whether the current thread runs no event loop."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return True
+    return False

@@ -206,7 +206,7 @@ class Run(Identified, Generic[R]):
     def follow(self, after: int = 0, *, timeout_s: Duration | None = None) -> RunFollower:
         """Iterate over the run's output with `for` or `async for`, until the run has ended. It
         begins after the offset `after`, and raises `TimedOut` if nothing comes for `timeout_s`
-        seconds.
+        seconds. It raises `UnknownRun` if the run is erased or deleted in the meantime.
 
         If the run has dropped the next output, it logs a warning, and goes on with the oldest that
         is left: see `RunOutput.dropped`. It also logs a warning with the reason if the run is

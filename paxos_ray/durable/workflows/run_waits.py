@@ -34,12 +34,14 @@ from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.data.protocol import ActorName, decode_reply
 from paxos_ray.durable.workflows.run_requests import RunRequests
 from paxos_ray.handles.messages import TIMEOUT_S
+from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.schema.run_rows import ENDED, OutputPage, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import CANCELLED, ENDED, OutputPage, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
+from paxos_ray.machines.errors import UnknownRun
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import TimedOut
 
@@ -196,6 +198,8 @@ async def _next_page(
     def is_enough(page: OutputPage) -> bool:
         nonlocal run
         run = RunRecord._make(page.record)
+        if run.state == CANCELLED and run.note == ERASED_NOTE:
+            raise UnknownRun(f"{handle!r} is gone: {ERASED_NOTE}")
         limit.reschedule(None if limit_s is None else began + limit_s)
         return bool(page.rows) or run.state in ENDED
 

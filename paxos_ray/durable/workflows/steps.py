@@ -284,6 +284,8 @@ class Attempt:
     """Whether its outcome has arrived, or is not wanted any more."""
     is_replaced: bool = False
     """Whether another attempt takes its place, although it has not failed."""
+    is_erased: bool = False
+    """Whether its actor was erased, so that it must store no more data."""
     has_noticed: bool = False
     """Whether being stopped may have cut its work short, so that it counts as cancelled. That is so
     if its coroutine or its Ray task was interrupted, or if its function has learnt of the stop, as

@@ -29,9 +29,10 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.holdings import Holdings
-from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED, alias_of, is_hashed
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
+from paxos_ray.machines.actors.starts import unwrapped
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import (
@@ -182,7 +183,21 @@ class IdempotencyKeys:
         else:
             return reply
         self._add(name, key, (stamp + ttl_ms, digest, result_digest, size), packed)
+        if store is not None and is_hashed(key):
+            self._add_alias(store, operation, key, stamp + ttl_ms, context)
         return reply
+
+    def _add_alias(
+        self, store: ActorStore, operation: Operation, key: str, until: int, context: Context
+    ) -> None:
+        """Let an erasure find the hashed key of a message, start or signal."""
+        if context.level < Feature.ERASED_WORK:
+            return
+        match unwrapped(operation):
+            case group, _, (str(actor), *_):
+                alias = alias_of(actor, key)
+                self.store(group, alias, until, digest=b"", result=b"")
+                store.island.retain_result(context, group, alias)
 
     def _signal(
         self,
@@ -205,6 +220,8 @@ class IdempotencyKeys:
             return _error(conflict(name, key))
         if reply.status is OK and self.lookup(name, key + _RECEIPT, not context.may_grow):
             self.store(name, key + _RECEIPT, context.stamp + ttl_ms, digest, b"")
+            if is_hashed(key):
+                self._add_alias(store, operation, key + _RECEIPT, context.stamp + ttl_ms, context)
         return reply
 
     def lookup(self, name: str, key: str, is_full: bool) -> tuple[bytes, Any] | bool | None:

@@ -12,7 +12,11 @@ from typing import Any, Final
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.runs.values import RunValues
-from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
+from paxos_ray.machines.actors.schema.erasure_rows import (
+    ErasureCursor,
+    ErasureProgress,
+    is_rejected_start,
+)
 from paxos_ray.machines.actors.schema.family_rows import ParentId
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, holder_in
 from paxos_ray.machines.actors.store import ActorStore
@@ -38,7 +42,7 @@ MAX_DEAD_SIGNALS: Final = 1_000
 MAX_DEAD_SIGNAL_BYTES: Final = 32 << 20
 """From this many dead messages on, or bytes of all messages, a signal for an unknown run is
 dropped. Its sender gets no error, and may go on for ever. They are part of `Feature.LOST_SIGNALS`.
-"""
+The same limits apply to starts with erased ids."""
 
 Message = tuple[Operation, int, int]
 """An operation, its delay in ms, and the size of its arguments."""
@@ -209,11 +213,17 @@ class MessageRouter:
         if reply.status is ERROR and reply.value == describe(result_gone()):
             return None, False  # it was delivered before
         if reply.status is ERROR and reply.value[0] == ActorErased.__name__:
+            if is_rejected_start(operation):
+                return self._error_if_kept(reply), True
             return None, False  # likewise, and a dead message would keep the erased data
         is_signal = without_key(operation)[1] == "actors.notify_run"
         if is_signal and reply.status is ERROR and reply.value[0] == UnknownRun.__name__:
-            counts = self.waiting.backlog()
-            has_room = counts["dead"] < MAX_DEAD_SIGNALS and counts["bytes"] < MAX_DEAD_SIGNAL_BYTES
-            return (failure_of(reply) if has_room else None), True
+            return self._error_if_kept(reply), True
         final = reply.status is ERROR and reply.value[0] == IdempotencyConflict.__name__
         return failure_of(reply), final
+
+    def _error_if_kept(self, reply: Reply) -> str | None:
+        """The error for a dead message, or None if there are too many to keep another."""
+        counts = self.waiting.backlog()
+        has_room = counts["dead"] < MAX_DEAD_SIGNALS and counts["bytes"] < MAX_DEAD_SIGNAL_BYTES
+        return failure_of(reply) if has_room else None

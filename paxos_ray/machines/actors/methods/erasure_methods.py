@@ -16,17 +16,22 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.cron_rows import TimerName
 from paxos_ray.machines.actors.schema.erasure_rows import (
     CURSOR,
+    ERASED_NOTE,
     ERASED_PER_ENTRY,
+    FENCE_MS,
+    MAX_FENCED_AGE_MS,
     SEARCHED_PER_ENTRY,
     ErasureCursor,
     ErasureProgress,
+    fence_key,
     key_of_erased_run,
 )
 from paxos_ray.machines.actors.schema.family_rows import id_of_delayed
-from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH
+from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH, tag_of_run
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.retention_rows import KEEP_RUNS
 from paxos_ray.machines.actors.schema.rows import NO_CALLER, StateRow
@@ -64,6 +69,8 @@ class ErasureMethods(StoreBase):
             if count >= ERASED_PER_ENTRY:
                 return tuple(ErasureProgress(erased, cursor))
         self._runs.steps.drop_outcomes(key)
+        if context.level >= Feature.ERASED_WORK:
+            self._runs.steps.note_erasure(key)
         if self._tables.dead_per_actor.get(key, 0):
             count, last = self._backlog.drop_dead_if(
                 lambda dead: dead.target == key, searched.dead, SEARCHED_PER_ENTRY
@@ -145,8 +152,13 @@ class ErasureMethods(StoreBase):
             key = key_of_erased_run(run.key, run.id)
             self.island.store_erased(self.name, key, context.stamp + keep_ms, holder)
             self._runs.has_erased = True
+        is_recent = run.state not in ENDED or wall_ms(context) - run.changed_ms < MAX_FENCED_AGE_MS
+        if run.entries and is_recent and context.level >= Feature.ERASED_WORK:
+            fence = fence_key(tag_of_run(run.key, run.id))
+            self.island.store_erased(self.name, fence, context.stamp + FENCE_MS, holder="")
+            self._runs.has_erased = True
         if run.state not in ENDED:
-            self._runs.end(context, run, "its actor was erased")
+            self._runs.end(context, run, ERASED_NOTE)
         self._runs.delete(context, run)
 
 

@@ -24,6 +24,8 @@ from paxos_ray.machines.actors.schema.answers import (
     StartHints,
     StoredResult,
 )
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
+from paxos_ray.machines.actors.schema.holders import holder_in
 from paxos_ray.machines.actors.schema.item_rows import (
     ITEM_BYTES,
     PAGE_REQUEST,
@@ -171,9 +173,12 @@ class FetchMethods(StoreBase):
 
     def _fetch_result(self, key: str) -> tuple[Fields | bool | None, int]:
         """A `StoredResult`. For a new idempotency key, whether there is room for it; or None if the
-        island has reached its quota."""
+        island has reached its quota. New keys from an erased run's steps count as erased."""
         found = self.island.stored_result(self.name, key)
         if not isinstance(found, tuple):
+            holder = holder_in(key)
+            if holder and any(store.has_fenced(holder) for store in self.island.stores.values()):
+                return tuple(StoredResult(RESULT_ERASED, b"")), 0
             return found, 0
         # The key of a message has no reply, but the result of `post`.
         reply = StoredResult._make(found).reply

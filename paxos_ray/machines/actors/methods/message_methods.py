@@ -42,6 +42,8 @@ class MessageMethods(Kinship):
         if method not in current["methods"]:
             listed = ", ".join(map(str, current["methods"]))
             raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
+        if parent is not None:
+            self._check_sender(Parent._make(parent))
         self._check_room(context)
         return self.deliver(context, key, method, payload, delay_ms, size, parent=parent)
 

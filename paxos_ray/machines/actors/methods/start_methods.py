@@ -20,7 +20,11 @@ from paxos_ray.machines.actors.schema.attribute_rows import (
     GivenAttributes,
     RunAttributes,
 )
-from paxos_ray.machines.actors.schema.erasure_rows import key_of_erased_run
+from paxos_ray.machines.actors.schema.erasure_rows import (
+    RESULT_ERASED,
+    key_of_erased_run,
+    rejected_start,
+)
 from paxos_ray.machines.actors.schema.family_rows import (
     PARENT,
     Parent,
@@ -38,6 +42,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import (
+    ActorErased,
     IdempotencyConflict,
     actor_erased,
 )
@@ -112,6 +117,8 @@ class StartMethods(Kinship):
         - `joins`: use the method's open run, if there is one. The result is then a pair of the
           number and the id of the run, whether that was joined or created.
         """
+        if parent is not None and not is_committed:
+            self._check_sender(Parent._make(parent))
         name = key, id
         if joins and (joined := self._join(context, name, method, digest)) is not None:
             name = joined  # from here on, this is a repetition of that run's own start
@@ -152,6 +159,11 @@ class StartMethods(Kinship):
     ) -> int:
         """No later part of a start can raise, so a rejected start changes nothing."""
         key, id = name
+        if digest == RESULT_ERASED and context.level >= Feature.ERASED_WORK:
+            raise ActorErased(
+                f"the run {id!r} of {method} was not started: its id was used before its actor "
+                "was erased. Start it with another run_id and drop this message"
+            )
         if (known := self._runs.get(key, id)) is not None:
             if not (is_committed or is_same_call(known.digest, digest)):
                 raise IdempotencyConflict(
@@ -162,6 +174,8 @@ class StartMethods(Kinship):
         if self._runs.has_erased and self._is_erased(key, id):
             if not is_committed:
                 raise actor_erased()
+            if context.level >= Feature.ERASED_WORK:
+                self.island.send(rejected_start(self.name, key, id, method), delay_ms=0, size=0)
             return 0
         if not is_committed:
             self._check_workflow(method)

@@ -134,6 +134,13 @@ class StepMethods(StoreBase):
         """A page of `ActorSteps.callees`. `after` is empty, or has the former page's last row."""
         return list(first(self._runs.steps.callees(key, id, max(after, default=())), PAGE_ENTRIES))
 
+    @since(Feature.ERASED_WORK)
+    @change(name=_NAME)
+    def confirm_erasure(self, context: Context, name: Fields) -> Fields | None:
+        """See `ActorSteps.confirm_erasure`."""
+        self._runs.steps.confirm_erasure(AttemptName._make(name))
+        return self.attempt(name)
+
     @since(Feature.DRAINED_STEPS)
     @change(name=_NAME, claimant=TEXT)
     def note_drain(self, context: Context, name: Fields, claimant: str) -> Fields | None:

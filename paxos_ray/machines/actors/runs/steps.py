@@ -20,6 +20,8 @@ from paxos_ray.machines.actors.schema.step_rows import (
     DRAINED,
     DROP,
     END,
+    ERASED,
+    FENCED,
     FINISHED,
     LOST,
     REPLACE,
@@ -184,6 +186,12 @@ class ActorSteps:
             if record.state == FINISHED:
                 self._put(name, None)
 
+    def note_erasure(self, key: str) -> None:
+        """Tell the processes of an actor's stopped attempts that the actor was erased."""
+        for name, record in list(self.attempts(key)):
+            if record.state == CLAIMED and record.stop_ms and record.shortage != FENCED:
+                self._put(name, record._replace(shortage=ERASED))
+
     # -- for processes --------------------------------------------------------------------------
 
     def claim(self, name: AttemptName, claimant: str, node: str, pid: int, now_ms: int) -> None:
@@ -197,7 +205,14 @@ class ActorSteps:
         """The node of the attempt's own process is drained, so the end of that is no death."""
         record = self.get(name)
         if record is not None and (record.state, record.claimant) == (CLAIMED, claimant):
-            self._put(name, record._replace(shortage=DRAINED))
+            if record.shortage not in (ERASED, FENCED):
+                self._put(name, record._replace(shortage=DRAINED))
+
+    def confirm_erasure(self, name: AttemptName) -> None:
+        """Record that the attempt's process stores no more data."""
+        record = self.get(name)
+        if record is not None and record.shortage == ERASED:
+            self._put(name, record._replace(shortage=FENCED))
 
     def note_callees(
         self, name: AttemptName, claimant: str, added: list[Fields], ended: list[Fields]

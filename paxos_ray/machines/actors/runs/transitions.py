@@ -6,6 +6,7 @@ from paxos_ray.machines.actors.runs.base import RunsBase
 from paxos_ray.machines.actors.runs.values import STORED, stored_keys
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
+from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
 from paxos_ray.machines.actors.schema.failure_messages import HANDLER_PREFIX, arguments_for
 from paxos_ray.machines.actors.schema.inline_parts import (
     with_header,
@@ -146,6 +147,8 @@ class RunTransitions(RunsBase):
         if self._tables.open_requests.content_bytes:
             self.open_requests(run).clear()
         self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
+        if run.note == ERASED_NOTE and context.level >= Feature.ERASED_WORK:
+            self.steps.note_erasure(run.key)  # with the stop, so that no `finally` block writes
         self.island.release(context, self.holder(run.key, run.id))
 
     def _share_values(self, context: Context, name: RunKey, payload: bytes) -> None:

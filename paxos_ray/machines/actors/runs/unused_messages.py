@@ -6,6 +6,7 @@ from typing import Final
 
 from paxos_ray.machines.actors.runs.transitions import RunTransitions
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
+from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
 from paxos_ray.machines.actors.schema.rows import (
     DEAD,
     HANDLED,
@@ -67,7 +68,8 @@ class UnusedMessages(RunTransitions):
             note = attempt.error
         else:
             state = CANCELLED
-            note = _DROPPED
+            is_erased = attempt.error == ERASED_NOTE and context.level >= Feature.ERASED_WORK
+            note = ERASED_NOTE if is_erased else _DROPPED
         # The payload of an ended run with a journal counts as its reply, and there is none. Without
         # a journal, the arguments stay for a retry.
         payload = b"" if run.entries else run.payload

@@ -26,6 +26,8 @@ LOST: Final = "lost"  # it was given up
 IN_USE: Final = "in use"  # Ray has queued the process until its resources are free
 MISSING: Final = "missing"  # no node has them, and it has waited for long
 DRAINED: Final = "drained"  # it has them, but on a node that is about to be removed
+ERASED: Final = "erased"  # its actor was erased, which its process may not know yet
+FENCED: Final = "fenced"  # its process has confirmed that it stores no more data
 
 ALARMING_DEATHS: Final = 3
 """This many `StepDeaths` raise an alarm."""
