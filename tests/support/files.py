@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
+import os
+import sys
 from pathlib import Path
 
 from paxos_ray.core import Citizen, Entry, Government, Position
@@ -46,7 +49,13 @@ def store(
 def open_files(folder: Path) -> list[str]:
     """The paths of this process's descriptors that lead to a folder, or into it."""
     paths = []
-    for link in Path("/proc/self/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):
-            paths.append(str(link.readlink()))
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):  # it is closed by now, or is not a file
+            paths.append(_path_of(descriptor))
     return [path for path in paths if Path(path).is_relative_to(folder)]
+
+
+def _path_of(descriptor: int) -> str:
+    if sys.platform == "darwin":
+        return os.fsdecode(fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(1024)).split(b"\0")[0])
+    return os.readlink(f"/dev/fd/{descriptor}")
