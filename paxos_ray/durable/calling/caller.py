@@ -212,10 +212,7 @@ class ActorCaller:
         for _ in range(len(queued)):  # other threads may add calls meanwhile
             calls.add(queued.popleft())
         if not self._will_confirm and (was_busy or calls.busy):
-            self._will_confirm = True
-            # For so long, a timer must keep neither the client nor the context of a step alive.
-            confirm = weakref.WeakMethod(self._confirm_all)
-            self._loop.call_later(CONFIRM_ALL_DELAY_S, _call_if_alive, confirm, context=Context())
+            self._confirm_later()
         due = calls.flush(now) or now + CHECK_INTERVAL_S
         still_lacks_host = was_busy and calls.lacks_host
         if not still_lacks_host:
@@ -229,9 +226,16 @@ class ActorCaller:
             self._timer = self._loop.call_at(due, self._on_timer)
             self._timer_due = due
 
+    def _confirm_later(self) -> None:
+        self._will_confirm = True
+        # For so long, a timer must keep neither the client nor the context of a step alive.
+        confirm = weakref.WeakMethod(self._confirm_all)
+        self._loop.call_later(CONFIRM_ALL_DELAY_S, _call_if_alive, confirm, context=Context())
+
     def _confirm_all(self) -> None:
         self._will_confirm = False
-        self._calls.confirm_all()
+        if self._client.closed_by is None and self._calls.confirm_all():
+            self._confirm_later()  # a slot may have no host yet
         self._flush()
 
     def _leave(self, weight: int, calls: int) -> None:

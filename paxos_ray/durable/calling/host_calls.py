@@ -42,7 +42,7 @@ from paxos_ray.durable.data.protocol import (
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
 from paxos_ray.machines.actors.schema.rows import named
-from paxos_ray.machines.errors import InvalidClass, IslandHeld
+from paxos_ray.machines.errors import InvalidClass, IslandHeld, UnknownObject
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import OutcomeUnknown
 
@@ -184,10 +184,25 @@ class HostCalls:
             return self._next_routes_at
         return None
 
-    def confirm_all(self) -> None:
-        """Have the small replies confirmed, too, so that the store drops them."""
+    def confirm_all(self) -> bool:
+        """Confirm the small replies too, so that the store drops them. Returns whether there are
+        any. This reads the routes first, because an idle caller does not notice a new host."""
+        if not any(stream.unconfirmed_bytes for stream in self.streams.values()):
+            return False
+        self._island.read(query_of(self._name, Store.routes), self._confirm_by_routes)
+        return True
+
+    def _confirm_by_routes(self, routes: list[str], error: Exception | None) -> None:
+        if error is not None:
+            if isinstance(error, UnknownObject):  # the replies were retired with the group
+                for stream in self.streams.values():
+                    stream.unconfirmed_bytes = 0
+            return
         for stream in self.streams.values():
-            if stream.unconfirmed_bytes:
+            if stream.unconfirmed_bytes and (id := routes[stream.slot]):
+                if not stream.calls:  # pending calls find their host by themselves
+                    self._routes[stream.slot] = id
+                    self._hosts.setdefault(id, KnownHost(id))
                 self.to_confirm.setdefault(stream, -inf)
 
     def session_ended(self) -> None:
@@ -282,7 +297,8 @@ class HostCalls:
         for stream, since in list(self.to_confirm.items()):
             host = self._hosts.get(self._routes[stream.slot])
             if host is None:
-                self._confirm(stream)
+                del self.to_confirm[stream]  # `confirm_all` tries again
+                stream.received = []
                 continue
             gets_request_anyway = host in parts or (host.streams and not host.requests)
             if gets_request_anyway or self._now - since >= CONFIRM_DELAY_S:

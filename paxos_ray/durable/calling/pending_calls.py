@@ -148,9 +148,9 @@ class PendingCalls:
             self._pass_calls()
         return self._calls.flush(now)
 
-    def confirm_all(self) -> None:
+    def confirm_all(self) -> bool:
         """See `HostCalls.confirm_all`."""
-        self._calls.confirm_all()
+        return self._calls.confirm_all()
 
     def session_ended(self) -> None:
         """See `HostCalls.session_ended`."""
