@@ -51,9 +51,11 @@ from paxos_ray.durable.runtime.step_outcomes import StepOutcomes
 from paxos_ray.durable.runtime.step_tasks import StepTasks
 from paxos_ray.durable.runtime.step_values import StepValues
 from paxos_ray.durable.workflow_contexts import RunContext, StepContext
+from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import (
     CANCEL,
+    RESULT,
     Entry,
 )
 from paxos_ray.durable.workflows.run import Run
@@ -94,6 +96,7 @@ class StepRunner:
         self._client = client
         self._runner = runner
         self._report = report
+        self._changed_calls = ChangedCalls(runner.warn)
         self._values = StepValues(client, runner)
         self._outcomes = StepOutcomes(client, runner, self._values)
         uses_process_loop = has_own_thread and bool(runner.code.hosting.shared_loop)
@@ -174,6 +177,7 @@ class StepRunner:
             id += f" {step.redone}"
         invocation = DetachedInvocation(attempt.actor.key, id, attempts=step.failures)
         attempt.context = StepContext(runner, invocation, run.run_id, attempt, self._report)
+        attempt.context._changed_calls = self._changed_calls  # noqa: SLF001 - not for users
         current_context.set(attempt.context)
         current_step.set(attempt.context)
         receiver.set(runner.code.answers)
@@ -296,6 +300,8 @@ class StepRunner:
         here."""
         if repeats:
             repeats.pop(attempt.context, None)
+        if attempt.context._ids and not attempt.step.target.is_repeatable:  # noqa: SLF001
+            attempt.context._compare_calls(entry.kind == RESULT)  # noqa: SLF001 - not for users
         if step_grants:
             warn_of_kept_grants(attempt, entry, self._runner.warn)
         if attempt.is_erased:  # its result or error must not reach the log

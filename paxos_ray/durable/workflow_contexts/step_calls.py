@@ -24,6 +24,7 @@ from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
+from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
 from paxos_ray.durable.workflow_contexts.erased_writes import without_data
 from paxos_ray.durable.workflows.failed_children import FailedChildren
 from paxos_ray.durable.workflows.journal import (
@@ -62,11 +63,12 @@ class StepCalls(ContextOfRun, CallingStep):
     """The part of `StepContext` that concerns the calls of one attempt. That class adds what the
     step's function itself uses: output, checkpoints and pauses."""
 
-    __slots__ = ("_attempt", "_queries")
+    __slots__ = ("_attempt", "_changed_calls", "_queries")
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
         super().__init__(group, invocation)
         self._attempt = attempt
+        self._changed_calls: ChangedCalls | None = None  # `StepRunner` sets it
         self._queries: set[Response[Any]] = set()  # those among its unanswered calls
         self._is_holder = attempt.step.holds
 
@@ -156,13 +158,26 @@ class StepCalls(ContextOfRun, CallingStep):
         digest_call = content_digest if version >= Version.CONTENTS else call_digest
         try:
             with AtHome(self._group.island._client):  # noqa: SLF001 - of this package
-                digest = digest_call(digest_of(method), ([], {}), args, kwargs)
-                return self._new_id(digest.hex())
+                handle_digest = digest_of(method)
+                digest = digest_call(handle_digest, ([], {}), args, kwargs).hex()
         except Exception as error:
             raise InvalidArguments(
                 f"the arguments of a step's call cannot be compared: {format_error(error)}. Pass "
                 "simpler values, or use step.options(idempotency_keys=False)"
             ) from error
+        if self._changed_calls is not None:
+            self._changed_calls.add(self.call_id, self._attempt.number, call, handle_digest, digest)
+        return self._new_id(digest)
+
+    def _compare_calls(self, has_succeeded: bool) -> None:
+        """Compare the calls of this attempt, which has ended, with those of earlier attempts."""
+        attempt = self._attempt
+        if self._changed_calls is None:
+            return
+        if attempt.number > 1:
+            self._changed_calls.compare(self.call_id, attempt.method, attempt.number, self._ids)
+        if has_succeeded and not attempt.is_over:
+            self._changed_calls.forget(self.call_id)
 
     @property
     def _is_repeat(self) -> bool:
