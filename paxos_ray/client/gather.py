@@ -71,7 +71,18 @@ def gather(*responses: Response[Any], return_exceptions: bool = False) -> Respon
     """
     if type(return_exceptions) is not bool:
         raise InvalidArgument(f"return_exceptions must be True or False, not {return_exceptions!r}")
-    return _JointResponse(_checked("gather(*responses)", responses), return_exceptions)
+    parts = _checked("gather(*responses)", responses)
+    joint = _JointResponse(parts, return_exceptions)
+    joint.explain_timeout = partial(_explain_first_pending, parts)
+    return joint
+
+
+def _explain_first_pending(parts: Sequence[Response[Any]], timeout_s: float) -> str:
+    for part in parts:
+        explain = part.explain_timeout
+        if explain is not None and not part.done():
+            return explain(timeout_s)
+    return ""
 
 
 class _JointResponse(Response[list[Any]]):

@@ -61,6 +61,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         "_if_unknown",
         "_interruption",
         "_value",
+        "explain_timeout",
         "intercept",
         "may_repeat",
         "receiver",
@@ -76,6 +77,8 @@ class Response(Generic[T], metaclass=_WithAdvice):
         self.receiver = receiver.get()  # the answer is loaded in another thread
         # Told of the answer first, with its error. If it returns True, the call is sent again.
         self.intercept: Callable[[Exception | None], bool] | None = None
+        # Takes the timeout of a wait that expired, and returns a suffix for the error message.
+        self.explain_timeout: Callable[[float], str] | None = None
         self._done = False
         self._value: Any = None
         self._error: Exception | None = None
@@ -114,7 +117,10 @@ class Response(Generic[T], metaclass=_WithAdvice):
             try:
                 woken = wakeup.wait(None if deadline is None else deadline.timeout_s())
                 if not woken and not self.done():
-                    raise timed_out(f"no result within {limit_s:g} s; the call goes on") from None
+                    explain = self.explain_timeout
+                    cause = explain(limit_s) if explain and limit_s else ""
+                    message = f"no result within {limit_s:g} s; the call goes on{cause}"
+                    raise timed_out(message) from None
             finally:
                 self._forget(wake)
             if self.done() or not waits_through_outage():
@@ -228,6 +234,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         """For the client: the call succeeded."""
         if self.intercept is not None and self.intercept(None):
             return
+        self.explain_timeout = None  # it would keep the client alive
         self._value = value
         self._done = True
         if self._callbacks:
@@ -237,6 +244,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
         """For the client: the call failed."""
         if self.intercept is not None and self.intercept(error):
             return
+        self.explain_timeout = None
         self._error = error
         self._done = True
         self._call_all()

@@ -52,6 +52,7 @@ from paxos_ray.durable.calling.large_values import (
 )
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.method_options import NO_OPTIONS, ActorOptions, GivenOptions
+from paxos_ray.durable.calling.occupying_run import describe_occupying_run
 from paxos_ray.durable.calling.parked_calls import Gate
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.shares import Owner
@@ -437,6 +438,7 @@ class ActorMethod(ObjectMethod):
     def _add(self, operation: Operation, payload: bytes, response: Response[Any]) -> Response[Any]:
         """Hand a call that has its capacity to the group's caller, which sends it to the host."""
         call = Call(self._actor, self._method, payload, response, _key_of(operation))
+        response.explain_timeout = self._explain_timeout
         caller = ActorCaller.of(self._client, self._object)
         context = current_context.get()
         if isinstance(context, CallingContext):
@@ -453,6 +455,14 @@ class ActorMethod(ObjectMethod):
             call.payload = with_header(payload, span.get_span_context())
         caller.add(call)
         return response
+
+    def _explain_timeout(self, timeout_s: float) -> str:
+        description = ActorCaller.of(self._client, self._object).about
+        is_query = description is not None and description["methods"].get(self._method)
+        if is_query:  # queries do not wait for runs
+            return ""
+        actor = ActorName(self._object, self._actor)
+        return finish(describe_occupying_run(Blocking(self._client), actor, timeout_s))
 
     def _note_nested(self, context: CallingContext, caller: ActorCaller, call: Call) -> None:
         """Tell the calling method or step that it waits for this call. The hosts need that to find

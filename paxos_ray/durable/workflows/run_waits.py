@@ -29,6 +29,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import is_in_step
 from paxos_ray.durable.calling.context_base import CallingContext, calling_step
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
+from paxos_ray.durable.calling.occupying_run import describe_occupying_run
 from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
 from paxos_ray.durable.data.protocol import ActorName, decode_reply
@@ -36,7 +37,13 @@ from paxos_ray.durable.workflows.run_requests import RunRequests
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.schema.run_rows import CANCELLED, ENDED, OutputPage, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import (
+    CANCELLED,
+    ENDED,
+    QUEUED,
+    OutputPage,
+    RunRecord,
+)
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
@@ -166,6 +173,9 @@ class EndWait:
                 detail += f": {status.error}"
             elif status.waits_for:
                 detail += f": it waits for {status.waits_for}"
+            elif status.state == QUEUED:
+                actor = ActorName(self._name.group, self._name.key)
+                detail += await describe_occupying_run(waiter, actor, self._limit_s or 0)
         raise timed_out(f"{self._handle!r} has not ended within {self._limit_s:g} s{detail}")
 
 
