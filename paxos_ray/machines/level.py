@@ -288,6 +288,8 @@ class Feature:
 
     REPLIES: Final = 20
     """A run accepts requests, which are signals with a reply."""
+    FAILURE_ORDER: Final = 20
+    """The store records the order in which runs fail."""
     FRAMED_BACKUPS: Final = 20
     """Backups and archives use format 3, which is compressed with zstd and can be encrypted."""
     SCRUB: Final = 20

@@ -72,7 +72,7 @@ class FailureEvents:
             detail = "All runs that are still failed have passed their errors to their parents."
         if latest := describe_latest_failure(name, summary):
             command = shlex.join(["paxos-ray", "runs", "ls", self._island, name])
-            # It was created last, but an older run may have failed after it, as after a retry.
+            # The failures that this event counts may have been retried or delivered since.
             detail = f"One run that is still failed is {latest}. "
             detail += f"`{command} --state failed` lists all."
         fields = {"subject": name, "title": title, "detail": detail}

@@ -64,6 +64,9 @@ RUN_HANDLE: Final = b"\x8c\x03Run\x94"
 
 _SEARCHED_FAILURES: Final = 1_000
 
+_FIRST_FAILED_NUMBER: Final = 1 << 48
+"""Higher than any run's number, which is what earlier feature levels stored as `failed_number`."""
+
 
 class _Ancestor(NamedTuple):
     """A `run`, the dependencies of its `group`, and the `link` that leads up to it."""
@@ -114,6 +117,13 @@ class Dependencies:
         else:
             self._facts.put(name, changed)
 
+    def note_failure(self, context: Context, run: RunRecord) -> None:
+        """Record a failure that has just been counted."""
+        number = run.number
+        if context.level >= Feature.FAILURE_ORDER:
+            number = _FIRST_FAILED_NUMBER + self._failures.count
+        self.note(context, (run.key, run.id), failed_number=number)
+
     def note_retry(self, context: Context, run: RunRecord, may_move: bool) -> None:
         """A failed run is retried."""
         no_failure = {"failed_number": 0, "handler_message": 0, "handler_run": ""}
@@ -124,7 +134,8 @@ class Dependencies:
         """A step is about to get the outcome of a run. Only the error of a child is recorded."""
         name = run.key, run.id
         if run.state == FAILED and self.families.link_of(name) is not None:
-            self.note(context, name, failed_number=run.number, is_delivered=True)
+            number = self.facts_of(name).failed_number or run.number
+            self.note(context, name, failed_number=number, is_delivered=True)
 
     def is_parent(self, asking: Parent | None, run: RunRecord) -> bool:
         """Whether the run that is `asking` is the parent of another."""
@@ -187,6 +198,15 @@ class Dependencies:
         """The number of failed runs that raise no alarm, since steps have got their errors."""
         return self._tables.failed_per_delivery.get(1, 0)
 
+    def latest_failures(self, most: int) -> list[RunRecord]:
+        """Return the runs that failed most recently, latest first. A failure that was delivered to
+        a parent or predates `Feature.FAILURE_ORDER` is found only among the newest runs."""
+        tables = self._tables
+        by_failure = first(tables.undelivered_failures.items(None, None, reverse=True), most)
+        by_creation = first(tables.runs_by_state.items(*span(FAILED), reverse=True), most)
+        runs = {name: tables.runs[name] for _, name in (*by_failure, *by_creation)}
+        return sorted(runs.values(), key=lambda run: run.changed_ms, reverse=True)[:most]
+
     def alarming_failure(self) -> RunRecord | None:
         """The failed run that the alarm names: the latest whose error no step has got, or else one
         from before the upgrade. None if there is no alarm."""
@@ -195,6 +215,8 @@ class Dependencies:
             return None
         for _, name in tables.undelivered_failures.items(None, None, reverse=True):
             return tables.runs[name]
+        if not self.delivered_count:
+            return self.latest_failures(1)[0]
         # Runs that have failed before the upgrade are older than nearly all others.
         for _, name in first(tables.runs_by_state.items(*span(FAILED)), _SEARCHED_FAILURES):
             if not self.facts_of(name).is_delivered:

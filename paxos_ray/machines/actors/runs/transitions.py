@@ -177,7 +177,7 @@ class RunTransitions(RunsBase):
         """Count a failure, and tell its handler, whatever the limits and the quota."""
         self.failures.count += 1
         name = failed.key, failed.id
-        self.dependencies.note(context, name, failed_number=failed.number)
+        self.dependencies.note_failure(context, failed)
         if (handler := self.failures.handler_of(failed)) is None:
             return
         payload = arguments_for(self.group, failed)

@@ -30,7 +30,8 @@ and their texts are in replies, so both are part of `Feature.DEPENDENT_RUNS`."""
 class RunFacts(NamedTuple):
     """What the store records about a run that has failed, handles a failure or is being cancelled.
 
-    - `failed_number`: the run's number while it is failed, and else 0.
+    - `failed_number`: 0 unless the run is failed. A later failure has a higher number. Before
+      `Feature.FAILURE_ORDER`, it was the run's number.
     - `is_delivered`: a step has got its error, and its parent has not retried it since.
     - `handler_message`, `handler_run`: the number of the message for the handler of its failure, or
       the id of that handler's run.
