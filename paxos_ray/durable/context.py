@@ -43,12 +43,13 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     UnknownMethod,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import without_key
 from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
-from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
@@ -185,8 +186,7 @@ class ActorContext(CallingContext):
     def scheduled_time(self) -> datetime | None:
         """The time in UTC for which `cron` has scheduled this message or run; None if something
         else has caused it. It is the same in each attempt, replay and retry, in the run's steps,
-        and after `continue_as_new`. For a firing that is late, it is the first time that was
-        missed."""
+        and after `continue_as_new`. For a late firing, it is the time that was missed."""
         time_ms = scheduled_ms(self._group.id, self._cause_id)
         return None if time_ms is None else _EPOCH + timedelta(milliseconds=time_ms)
 
@@ -268,6 +268,7 @@ class ActorContext(CallingContext):
         *args: Any,
         zone: str | ZoneInfo = "UTC",
         name: str | None = None,
+        catch_up: int | None = None,
     ) -> str:
         """Send this actor a message for `method` at each time after `now` at which the clocks of
         `zone` match `expression`, until the timer is cancelled. The method can read its
@@ -283,25 +284,41 @@ class ActorContext(CallingContext):
         the first time. But if the minute or the hour begins with `*`, it fires whenever the clocks
         show a matching time: never in a skipped hour, and in both of two repeated ones.
 
-        Times are skipped while the last message waits, is handled or is tried again. A run's
-        message is handled when the run begins, so one further firing can wait for its end.
+        Times are missed while the island or its hosts are down, or while the actor is busy. By
+        default, only the first missed time runs. With `catch_up=N`, up to 1,000, the latest N run
+        in order. With `catch_up=0`, a time is skipped unless its method can start within a minute,
+        by the host's clock. A run that then waits for `max_runs` has started. Skipped times are
+        logged, and `Actors.inspect` lists them.
+
+        If the clock is set back by up to five minutes, the schedule waits for it, and nothing fires
+        twice. After a larger correction, the schedule resumes from the new time. Times that fired
+        early then fire again, unless only the upcoming one did.
 
         Setting a schedule again with the same expression, zone, method, pickled arguments and
         `name` changes nothing, even without a name. With the same name and any difference, it
-        replaces the earlier one, and a firing of that which still waits is dropped.
+        replaces the earlier one, and a firing of that which still waits is dropped. Changing only
+        `catch_up` replaces an unnamed schedule, too. Any other change adds a second one, and the
+        host warns if both make the same call.
 
         Deploying new code does not change a schedule, so keep its method under the old name until
         you have set it again. A call that changes or cancels it comes after a firing that already
         waits. A plain method that raises is tried again, like any message.
 
-        Raises `InvalidArgument` for a wrong expression or zone, and for an expression that never
-        matches, and the errors of `after`."""
+        Raises `InvalidArgument` for a wrong expression, zone or `catch_up`, and for an expression
+        that never matches; `UpgradeNeeded` for `catch_up` below feature level 20; and the errors
+        of `after`."""
         self._check_open()
-        cron = Cron.of(expression, zone)
+        cron = Cron.of(expression, zone, catch_up)
+        if catch_up is not None and self._group.level() < Feature.MISSED_SCHEDULES:
+            raise UpgradeNeeded(
+                "catch_up needs a newer paxos_ray than some citizens of this island run: install "
+                "it on every node, then renew the island"
+            )
         # A host whose clock is behind must not set the time for which it runs again.
         after = max(self.now, self.scheduled_time or _EPOCH)
-        time_ms = cron.next_ms((after - _EPOCH) // timedelta(milliseconds=1))
-        return self._set_timer(name, AT, time_ms, 0, method, args, cron.pack())
+        after_ms = (after - _EPOCH) // timedelta(milliseconds=1)
+        time_ms = cron.next_ms(after_ms)
+        return self._set_timer(name, AT, time_ms, 0, method, args, cron.pack(), after_ms)
 
     def cancel(self, name: str) -> None:
         """Cancel this actor's timer called `name`, if there is one. It does not run afterwards,
@@ -490,6 +507,7 @@ class ActorContext(CallingContext):
         method: Any,
         args: tuple[Any, ...],
         cron: bytes = b"",
+        reading_ms: int = 0,
     ) -> str:
         self._check_open()
         method = self._name_of(method)
@@ -503,10 +521,10 @@ class ActorContext(CallingContext):
         except TypeError as error:
             raise InvalidArguments(f"a timer for {method}: {error}") from None
         payload = self._group.pack_arguments(method, args)
-        order = TimerOrder("", action, time_ms, every_ms, method, payload, cron)
+        order = TimerOrder("", action, time_ms, every_ms, method, payload, cron, reading_ms)
         with self._lock:
             if name is None:
-                name = f"cron-{order.repeats}" if cron else f"{self._invocation.id}+{self._bytes}"
+                name = order.default_name if cron else f"{self._invocation.id}+{self._bytes}"
             name = text("a timer's name", name)
             upper_bound = (
                 len(self._invocation.active_timers) + len(self._timer_orders) + 1

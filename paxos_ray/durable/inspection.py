@@ -22,6 +22,7 @@ from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.durable.previews.shapes import frame_shape, is_frame
 from paxos_ray.durable.previews.summaries import summary_of
 from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, ListedTimer
+from paxos_ray.machines.actors.schema.cron_rows import unpack_times
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.hidden_fields import hidden_fields_in
@@ -85,7 +86,8 @@ class ActorTimer:
     `method`, or None if the island does not know the time yet. `every` is its period, if any.
 
     A schedule has its `cron` expression and its `zone` instead. While its last message waits, it is
-    still `due` at the time of that message."""
+    still `due` at the time of that message. `catch_up` is the option of `cron`, and `skipped` holds
+    the latest 20 times that did not run, in UTC and oldest first."""
 
     name: str | None
     method: str
@@ -93,6 +95,8 @@ class ActorTimer:
     every: timedelta | None
     cron: str | None = None
     zone: str | None = None
+    catch_up: int | None = None
+    skipped: tuple[datetime, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +187,7 @@ def inspection_of(
         actor = load_without_code(state, deployment, found["version"], found.get("collections"))
         attributes = _attributes_of(actor)
     timers = [
-        _timer_of(ListedTimer._make(fields), cron, found["clock"])
+        _timer_of(ListedTimer._make(fields), cron, found)
         for fields, cron in zip_longest(found["timers"], found.get("crons", ()))
     ]
     messages = _messages_in(found, deployment)
@@ -215,16 +219,18 @@ def _attributes_of(actor: Any) -> dict[str, Any]:
     return {"<values>": [actor]}  # its class has a `__reduce__`
 
 
-def _timer_of(timer: ListedTimer, cron: bytes | None, clock: int | None) -> ActorTimer:
-    """`clock` is the wall time minus the log time, if the island knows that."""
+def _timer_of(timer: ListedTimer, cron: bytes | None, found: Inspection) -> ActorTimer:
+    clock = found["clock"]
     due = None
     if timer.is_wall_time:
         due = time_of(timer.due_ms)
     elif clock is not None:
         due = time_of(timer.due_ms + clock)
     every = None if timer.every_ms is None else timedelta(milliseconds=timer.every_ms)
-    expression, zone = Cron.unpack(cron) if cron else (None, None)
-    return ActorTimer(timer.name or None, timer.method, due, every, expression, zone)
+    if not cron:
+        return ActorTimer(timer.name or None, timer.method, due, every)
+    skipped = tuple(map(time_of, unpack_times(found.get("skipped", {}).get(timer.name, b""))))
+    return ActorTimer(timer.name or None, timer.method, due, every, *Cron.unpack(cron), skipped)
 
 
 def _messages_in(found: Inspection, deployment: Layouts) -> list[WaitingMessage]:

@@ -32,7 +32,11 @@ def inspection_lines(group: str, found: ActorInspection) -> Iterator[str]:
         due = "" if timer.due is None else f" at {timer.due:%Y-%m-%d %H:%M:%S} UTC"
         every = "" if timer.every is None else f", every {timer.every}"
         cron = "" if timer.cron is None else f", cron {timer.cron!r} in {timer.zone}"
-        yield f"  timer{name}: {timer.method}{due}{every}{cron}"
+        catch_up = "" if timer.catch_up is None else f", catch_up={timer.catch_up}"
+        yield f"  timer{name}: {timer.method}{due}{every}{cron}{catch_up}"
+        if timer.skipped:
+            times = ", ".join(f"{time:%Y-%m-%d %H:%M}" for time in timer.skipped)
+            yield f"    recently skipped (UTC): {times}"
     for message in found.messages:
         failed = f", failed attempts: {message.attempts}" if message.attempts else ""
         yield f"  message: {message_text(message)}{failed}{message.id and f', id {message.id}'}"
@@ -63,6 +67,8 @@ def inspection_json(found: ActorInspection) -> dict[str, Any]:
                 "every_s": timer.every and timer.every.total_seconds(),
                 "cron": timer.cron,
                 "zone": timer.zone,
+                "catch_up": timer.catch_up,
+                "skipped": [time.isoformat() for time in timer.skipped],
             }
             for timer in found.timers
         ],

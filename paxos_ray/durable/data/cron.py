@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from datetime import UTC, datetime, tzinfo
 from typing import Final, NamedTuple, Self
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
-from paxos_ray.machines.values.checks import text
+from paxos_ray.machines.values.checks import integer, text
 from paxos_ray.wire.errors import InvalidArgument
 
 MAX_EXPRESSION_LENGTH: Final = 500
 """Enough to list every value of every field."""
+
+MAX_CATCH_UP: Final = 1_000
 
 _DAY_MS: Final = 86_400_000
 _LONGEST_STEPS: Final = (60, 24, 31, 12, 7)
@@ -22,13 +25,15 @@ _FIELDS: Final = "minute, hour, day of the month, month and day of the week, as 
 
 
 class Cron(NamedTuple):
-    """An `expression` of five fields, on the clocks of the time zone called `zone`."""
+    """An `expression` of five fields, on the clocks of the time zone called `zone`.
+    `ActorContext.cron` explains `catch_up`."""
 
     expression: str
     zone: str
+    catch_up: int | None = None
 
     @classmethod
-    def of(cls, expression: object, zone: object) -> Self:
+    def of(cls, expression: object, zone: object, catch_up: object = None) -> Self:
         """Make a schedule from a user's arguments. Raises `InvalidArgument`; `next_ms` finds
         further mistakes."""
         fields = text("a cron expression", expression).split()
@@ -52,19 +57,31 @@ class Cron(NamedTuple):
                 "the time zone 'localtime' can differ between nodes. Pass a name such as "
                 "'Europe/Berlin'"
             )
-        return cls(joined, text("zone, the name of a time zone such as 'Europe/Berlin',", name))
+        bound = None if catch_up is None else integer("catch_up", catch_up, 0)
+        if bound is not None and bound > MAX_CATCH_UP:
+            raise InvalidArgument(f"catch_up must be at most {MAX_CATCH_UP:,}, not {bound:,}")
+        zone_name = text("zone, the name of a time zone such as 'Europe/Berlin',", name)
+        return cls(joined, zone_name, bound)
 
     def pack(self) -> bytes:
         """The schedule in the form in which the store keeps it."""
-        return f"{self.expression}\n{self.zone}".encode()
+        suffix = "" if self.catch_up is None else f"\n{self.catch_up}"
+        return f"{self.expression}\n{self.zone}{suffix}".encode()
 
     @classmethod
     def unpack(cls, packed: bytes) -> Self:
         """The inverse of `pack`."""
-        return cls(*packed.decode().split("\n", 1))
+        expression, zone, *catch_up = packed.decode().split("\n", 2)
+        return cls(expression, zone, *map(int, catch_up))
 
     def next_ms(self, after_ms: int) -> int:
         """The schedule's first time after this one, in ms since 1970. Raises `InvalidArgument`."""
+        for time_ms in self.times_ms(after_ms):
+            return time_ms
+        raise InvalidArgument(f"the cron expression {self.expression!r} never matches")
+
+    def times_ms(self, after_ms: int) -> Iterator[int]:
+        """The schedule's times after this one, in order. Raises `InvalidArgument`."""
         after = datetime.fromtimestamp(after_ms // 1000, _load_zone(self.zone))
         try:
             # It reads SUN as 0, with which no range from another day could end.
@@ -80,8 +97,8 @@ class Cron(NamedTuple):
             # In an hour that comes twice, it may begin with a time of the first one.
             time_ms = 1000 * int(time.timestamp())
             if time_ms > after_ms:
-                return time_ms
-        raise InvalidArgument(f"the cron expression {self.expression!r} never matches")
+                yield time_ms
+                after_ms = time_ms
 
 
 def drifts(first: datetime, every_ms: int) -> bool:

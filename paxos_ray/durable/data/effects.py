@@ -5,12 +5,13 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import NamedTuple
 
+from paxos_ray.durable.data.cron import Cron
 from paxos_ray.machines.operations import Operation
 
 
 class TimerOrder(NamedTuple):
     """A method sets or cancels the timer `name`: see `actors.rows` for `action` and `time_ms`. A
-    schedule has a packed `cron`."""
+    schedule has a packed `cron`, and its time is the first after `reading_ms`."""
 
     name: str
     action: int
@@ -19,13 +20,25 @@ class TimerOrder(NamedTuple):
     method: str = ""
     payload: bytes = b""
     cron: bytes = b""
+    reading_ms: int = 0
 
     @property
     def repeats(self) -> bool | str:
         """See `ActiveTimer`."""
         if not self.cron:
             return self.every_ms > 0
-        call = repr((self.cron, self.method)).encode() + self.payload
+        if Cron.unpack(self.cron).catch_up is None:
+            return self._digest()
+        return f"{self._digest()} {self.cron.decode()}"
+
+    @property
+    def default_name(self) -> str:
+        """The name of an unnamed schedule. Changing only its `catch_up` keeps the name."""
+        return f"cron-{self._digest()}"
+
+    def _digest(self) -> str:
+        times = Cron.unpack(self.cron)._replace(catch_up=None).pack()
+        call = repr((times, self.method)).encode() + self.payload
         return blake2b(call, digest_size=12).hexdigest()
 
 
@@ -35,6 +48,12 @@ class ActiveTimer(NamedTuple):
 
     id: int
     repeats: bool | str
+
+    @property
+    def catch_up_cron(self) -> bytes:
+        """The packed `Cron` that follows the digest if it has a `catch_up`; otherwise empty."""
+        _, _, packed = str(self.repeats).partition(" ")
+        return packed.encode()
 
 
 class FiredTimer(NamedTuple):

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
+from paxos_ray.durable.host.schedules import Planner
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turn_results import Failure, RunUpdate
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.schema.cron_rows import Question
 
 
 class HostedCode(NamedTuple):
@@ -39,8 +39,8 @@ class HostedCode(NamedTuple):
     """See `Notices.unread_signals`."""
     report_overtaken: Callable[[Attempt, str], None] = lambda *_: None
     """See `Notices.overtaken`."""
-    next_time: Callable[[Question], int | None] = lambda _: None
-    """Returns the next time of a cron schedule, or None if it cannot be computed."""
+    planner: Planner | None = None
+    """Computes the times of cron schedules."""
     report_end: Callable[[str, str, RunUpdate], None] = lambda *_: None
     """Gets the actor's key, the run's id and the update, after the commit of an end that has no
     entries, such as a cancellation by force."""

@@ -28,7 +28,6 @@ from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
-from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
@@ -54,6 +53,7 @@ from paxos_ray.durable.runtime.notices import Notices
 from paxos_ray.durable.runtime.pending_migrations import (
     PendingMigrations,
 )
+from paxos_ray.durable.runtime.schedule_planner import SchedulePlanner
 from paxos_ray.durable.runtime.storing import CACHE_SHARE, Instance, StateWriter
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import reduce_slotted
@@ -61,7 +61,6 @@ from paxos_ray.durable.states.writers import Writers
 from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
-from paxos_ray.machines.actors.schema.cron_rows import Question
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.classes.running_method import outside_workflow
@@ -136,6 +135,7 @@ class Runner:
         self.report_unread = self._notices.unread_signals
         self.report_mistake = self._notices.run_mistake
         self.report_overtaken = self._notices.overtaken
+        self.planner = SchedulePlanner(client, name, self._notices)
 
         self.code = ActorClass(client, name, deployment, self._notices.warn)
         self.application = self.code.application
@@ -166,15 +166,6 @@ class Runner:
     def warn(self, text: str) -> None:
         """Log a warning, unless this host has done so before."""
         self._notices.warn(text)
-
-    def next_time(self, question: Question) -> int | None:
-        """The next time of a cron schedule. None if this node cannot tell, as when it lacks a time
-        zone that another one had."""
-        try:
-            return Cron.unpack(question.cron).next_ms(question.after_ms)
-        except Exception as error:  # noqa: BLE001 - one schedule must not end the host
-            self._notices.alarm_soon(f"a schedule waits for its next time: {format_error(error)}")
-            return None
 
     def run(self, turn: Turn) -> Outcome:
         """Run a turn. For one that starts or activates a run, this only creates or migrates the

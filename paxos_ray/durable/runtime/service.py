@@ -310,7 +310,7 @@ class HostService:
             await_processes=self._detached.follow,
             report_unread=self._runner.report_unread,
             report_overtaken=self._runner.report_overtaken,
-            next_time=self._runner.next_time,
+            planner=self._runner.planner,
             report_end=self._trace_end,
             report_failure=self.failure_log.add,
             now_ms=self._runner.now_ms,

@@ -47,7 +47,7 @@ class InspectionMethods(StoreBase):
         every_timer = self._mail.timers_of(key)
         own = ((timer, cron) for timer, cron in every_timer if timer.method not in FOR_RUNS)
         timers = list(first(own, _LISTED))
-        return {
+        found: Inspection = {
             "state": None if actor is None else actor.state,
             "version": None if actor is None else actor.version,
             "host": self._hosts.slots[slot_of(key)].host,
@@ -59,6 +59,9 @@ class InspectionMethods(StoreBase):
             "collections": self._items.sizes(key),
             "run": self._runs.active(key),
         }
+        if skipped := self._mail.skipped_times(key):
+            found["skipped"] = skipped
+        return found
 
     @since_level(Feature.ACTOR_ITEMS)
     @query(key=TEXT, request=PAGE_REQUEST)

@@ -168,8 +168,10 @@ class LimitMethods(StoreBase):
         self._runs.admit(context, keys)
 
     def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
-        """See `RateClock.after_jump`."""
+        """Tell the rates and the timers that the wall clock moves: see `RateClock.after_jump`."""
         self._permits.clock = self._permits.clock.after_jump(jump_ms, stamp)
+        if jump_ms < 0:
+            self._mail.note_clock_set_back()
 
     def _departed_hosts(self) -> list[str]:
         """The hosts that the group has given up or let go, and whose attempts may still be

@@ -236,6 +236,7 @@ class Inspection(TypedDict):
     collections: NotRequired[dict[int, int]]  # their bytes by number, from release 0.9 on
     run: NotRequired[str]  # see `LoadedActor`; likewise
     crons: NotRequired[list[bytes | None]]  # of the timers, packed; from release 0.12 on
+    skipped: NotRequired[dict[str, bytes]]  # from `pack_times`, by timer name; omitted if empty
 
 
 class HostSummary(NamedTuple):

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final, NamedTuple, Self
 
 PARKED_MS: Final = 1 << 50
 """The period of these timers. It puts one that has fired beyond every date until it gets its next
 time. And so they count as periodic where dead messages and failed runs are limited."""
+
+MAX_SKIPPED: Final = 20
+"""How many skipped times a schedule remembers. It is part of `Feature.MISSED_SCHEDULES`."""
+
+_TIME_BYTES: Final = 6
 
 TimerName = tuple[str, int]
 """The key of an actor, and the id of one of its timers. Delayed messages have negative ids."""
@@ -19,6 +25,30 @@ class StoredCron(NamedTuple):
     """The `packed` expression and zone of a timer."""
 
     packed: bytes
+
+
+class TimerHistory(NamedTuple):
+    """The past of a timer that repeats by the wall clock: see `turns.timer_history`."""
+
+    reading_ms: int = 0
+    """The clock reading from which its next time is computed."""
+    is_planned: bool = False
+    """Whether it has a next time that is based on this reading."""
+    fired_ms: int = 0
+    """The time of a schedule's last firing, or of a fixed period's first. 0 if there was none."""
+    skipped: bytes = b""
+    """The latest times that a schedule skipped, from `pack_times`."""
+
+
+def pack_times(times_ms: Iterable[int]) -> bytes:
+    """Serialize times of the wall clock."""
+    return b"".join(time_ms.to_bytes(_TIME_BYTES) for time_ms in times_ms)
+
+
+def unpack_times(packed: bytes) -> list[int]:
+    """The inverse of `pack_times`. It accepts any bytes."""
+    starts = range(0, len(packed), _TIME_BYTES)
+    return [int.from_bytes(packed[start : start + _TIME_BYTES]) for start in starts]
 
 
 class Question(NamedTuple):

@@ -33,7 +33,11 @@ since 1970 for `AT`."""
 CRON: Final = 3
 NEXT: Final = 4
 """What a commit does with a timer that was set with `AT`: see `cron_timers`. `CRON` makes it follow
-the expression in the row's payload. Both give it its next time."""
+the expression in the row's payload. Both give it its next time. In `every_ms`, `CRON` has the clock
+reading on which that time is based, or 0."""
+
+SKIPPED: Final = 7
+"""Records the times that a schedule skipped. The row's payload is from `pack_times`."""
 
 USED: Final = 5
 IDLE: Final = 6

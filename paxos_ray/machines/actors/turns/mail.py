@@ -22,6 +22,7 @@ from paxos_ray.machines.actors.schema.rows import (
     IDLE,
     NEXT,
     NO_TIMER,
+    SKIPPED,
     USED,
     AttemptRow,
     DeadMail,
@@ -34,6 +35,7 @@ from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.cron_timers import CronTimers
 from paxos_ray.machines.actors.turns.hosts import ActorHosts
 from paxos_ray.machines.actors.turns.signal_backlogs import SignalBacklogs
+from paxos_ray.machines.actors.turns.timer_history import TimerHistories
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, Backlog, DeadLetter
@@ -62,7 +64,7 @@ class ActorMail:
 
     __slots__ = (
         *("_backlog", "_cron", "_hosts", "_last_delayed", "_mail", "_tables", "_timers"),
-        *("_wall_timers", "signal_backlogs"),
+        *("_histories", "_wall_timers", "signal_backlogs"),
     )
 
     def __init__(self, tables: Tables, hosts: ActorHosts, backlog: Backlog) -> None:
@@ -72,7 +74,8 @@ class ActorMail:
         self._mail = tables.mail
         self._timers = tables.timers
         self._wall_timers = tables.wall_timers
-        self._cron = CronTimers(tables)
+        self._histories = TimerHistories(tables)
+        self._cron = CronTimers(tables, self._histories)
         self._last_delayed = 0
         self.signal_backlogs = SignalBacklogs(tables, hosts, backlog)
 
@@ -154,7 +157,8 @@ class ActorMail:
         if mail.method == SIGNAL_RUN:
             self.signal_backlogs.remove((mail.key, mail.id), attempt.number, mail.size)
         if mail.timer_id and (question := self._cron.finish(context, mail)) is not None:
-            self._fire(context, (mail.key, mail.timer_id), question)
+            name = mail.key, mail.timer_id
+            self._fire(context, name, question, self._cron.question_mark(name))
 
     def is_periodic(self, mail: Mail) -> bool:
         """Whether this is the message of a timer that will fire again."""
@@ -223,11 +227,15 @@ class ActorMail:
     def order_timer(self, context: Context, order: TimerRow) -> None:
         """Set or cancel a timer."""
         if order.action in (CRON, NEXT) and context.level >= Feature.CRON:
-            self._cron.order(order)
+            self._cron.order(context, order)
             return
         if not order.id and order.action in (USED, IDLE):
             return
         name = order.key, order.id
+        if order.action == SKIPPED and context.level >= Feature.MISSED_SCHEDULES:
+            if self._cron.get(name) is not None:
+                self._histories.note_skipped(name, order.payload)
+            return
         self.cancel_timer(name)
         if order.action == CANCEL:
             return
@@ -256,6 +264,8 @@ class ActorMail:
         wall_due = self._wall_timers.next()
         if wall_due is None or wall_offset_ms is None:
             return due
+        if self._histories.needs_check:
+            return 0
         wall_stamp = wall_due - wall_offset_ms
         return wall_stamp if due is None else min(due, wall_stamp)
 
@@ -267,6 +277,8 @@ class ActorMail:
         if context.clock is not None:
             wall_offset_ms, _ = context.clock
             clocks.append((self._wall_timers, context.stamp + wall_offset_ms))
+            if self._histories.needs_check:
+                self._rewind(context, context.stamp + wall_offset_ms)
         for timers, now in clocks:
             for _ in range(MAX_ENDED_PER_ENTRY):
                 due = timers.next()
@@ -274,14 +286,44 @@ class ActorMail:
                     break
                 (key, id), timer = timers.take(now)
                 call = timer.call
+                has_period = timers is self._wall_timers and timer.every not in (None, PARKED_MS)
+                if has_period and context.level >= Feature.MISSED_SCHEDULES:
+                    self._histories.note_period((key, id), due, now)
                 if id < 0:  # a delayed message, which was counted when it was sent
                     number = self._append(context, key, call)
                     mail = self._mail[slot_of(key), number]
                     delayed.append(FiredMessage(key, id, mail.id))
                 elif (key, id) not in self._tables.mail_by_timer:
-                    mark = mark_for(due) if call.method and self._cron.get((key, id)) else ""
+                    mark = ""
+                    if self._cron.get((key, id)):
+                        mark = mark_for(due) if call.method else self._cron.question_mark((key, id))
                     self._fire(context, (key, id), call, mark)
         return delayed
+
+    def note_clock_set_back(self) -> None:
+        """Have the next `tick` look for timers that were planned by the former clock."""
+        self._histories.needs_check = bool(self._tables.timer_histories)
+
+    def _rewind(self, context: Context, now_ms: int) -> None:
+        """Plan some of the timers again whose next times are based on a clock that was ahead."""
+        for _ in range(MAX_ENDED_PER_ENTRY):
+            name = self._histories.first_ahead(now_ms)
+            if name is None:
+                self._histories.needs_check = False
+                return
+            if self._cron.get(name) is None:
+                self._histories.rewind_period(name, now_ms)
+            elif (question := self._cron.rewind(name, now_ms)) is not None:
+                self._fire(context, name, question, self._cron.question_mark(name))
+
+    def skipped_times(self, key: str) -> dict[str, bytes]:
+        """The packed times that an actor's schedules skipped, by timer name."""
+        histories = self._tables.timer_histories.items(*span(key))
+        return {
+            self._wall_timers[name].name: history.skipped
+            for name, history in histories
+            if history.skipped
+        }
 
     def _fire(self, context: Context, name: TimerName, call: Delivery, mark: str = "") -> None:
         key, id = name
@@ -312,8 +354,12 @@ class ActorMail:
 
     def snapshot(self) -> dict[str, Any]:
         """The part of the store's head that describes the messages and timers."""
-        return {"last delayed": self._last_delayed}
+        head = {"last delayed": self._last_delayed}
+        if self._histories.needs_check:  # snapshots of earlier feature levels must omit this key
+            head["timers ahead"] = True
+        return head
 
     def load(self, head: Any) -> None:
         """See `Standard.load`."""
         self._last_delayed = natural(head["last delayed"])
+        self._histories.needs_check = "timers ahead" in head

@@ -1,0 +1,86 @@
+"""The host's side of cron schedules. `cron_timers` has the store's side."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Protocol
+
+from paxos_ray.durable.data.effects import ActiveTimer, FiredTimer, TimerOrder
+from paxos_ray.durable.data.missed_times import Plan
+from paxos_ray.durable.host.slots import Actor, Turn
+from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.machines.actors.schema.cron_rows import Question, pack_times, scheduled_ms
+from paxos_ray.machines.actors.schema.rows import NEXT, SKIPPED, TimerRow
+
+
+class Planner(Protocol):
+    """Reads time zones and the clock for a host, and logs its warnings. No method raises."""
+
+    def plan(self, key: str, name: str, question: Question, fired_ms: int | None) -> Plan | None:
+        """Plan the next time of an actor's schedule. None if this node cannot compute it."""
+
+    def is_outdated(self, packed: bytes, time_ms: int) -> bool:
+        """Whether the firing of a packed `Cron` for `time_ms` is too late to run."""
+
+    def report_outdated(self, key: str, name: str, packed: bytes, time_ms: int) -> None:
+        """Warn that an outdated firing is dropped."""
+
+    def check_duplicates(
+        self, key: str, added: Sequence[TimerOrder], timers: Mapping[str, ActiveTimer]
+    ) -> None:
+        """Warn if an `added` schedule makes the same call as another of the actor's `timers`."""
+
+
+class Schedules:
+    """Adds the decisions of a `planner` to the commits of `store`. Simulated hosts have none."""
+
+    def __init__(self, store: StoreClient, planner: Planner | None) -> None:
+        self._store = store
+        self._planner = planner
+
+    def answer(self, turn: Turn, timer: FiredTimer) -> None:
+        """Answer the store's question about the next time of a schedule."""
+        if self._planner is None:
+            return
+        actor = turn.actor
+        fired_ms = scheduled_ms(self._store.group_id, turn.message_id)
+        plan = self._planner.plan(actor.key, timer.name, Question.unpack(turn.payload), fired_ms)
+        if plan is None:
+            return
+        row = TimerRow(actor.slot.index, actor.key, timer.id, NEXT, plan.next_ms)
+        self._store.batch(actor.slot).timers.append(row)
+        if plan.skipped_ms:
+            self._record_skipped(actor, timer, plan.skipped_ms)
+
+    def is_outdated(self, turn: Turn, timer: FiredTimer) -> bool:
+        """Whether a firing is too late for its `catch_up`. Retries of a failed one always run."""
+        packed = turn.actor.timers[timer.name].catch_up_cron
+        if not packed or turn.attempts or self._planner is None:
+            return False
+        return self._planner.is_outdated(packed, self._time_of(turn))
+
+    def note_outdated(self, turn: Turn, timer: FiredTimer) -> None:
+        """Record and report that an outdated firing is dropped."""
+        assert self._planner is not None
+        actor = turn.actor
+        time_ms = self._time_of(turn)
+        packed = actor.timers[timer.name].catch_up_cron
+        self._planner.report_outdated(actor.key, timer.name, packed, time_ms)
+        self._record_skipped(actor, timer, [time_ms])
+
+    def note_orders(self, actor: Actor, orders: Sequence[TimerOrder]) -> None:
+        """Check the unnamed schedules that a turn added, once they are committed."""
+        added = [order for order in orders if order.cron and order.name == order.default_name]
+        if added and len(actor.timers) > 1 and self._planner is not None:
+            check = partial(self._planner.check_duplicates, actor.key, added, actor.timers.copy())
+            actor.after_commits(check)
+
+    def _time_of(self, firing: Turn) -> int:
+        time_ms = scheduled_ms(self._store.group_id, firing.message_id)
+        assert time_ms is not None
+        return time_ms
+
+    def _record_skipped(self, actor: Actor, timer: FiredTimer, times_ms: Sequence[int]) -> None:
+        row = TimerRow(actor.slot.index, actor.key, timer.id, SKIPPED, payload=pack_times(times_ms))
+        self._store.batch(actor.slot).timers.append(row)

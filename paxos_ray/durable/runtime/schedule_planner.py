@@ -1,0 +1,131 @@
+"""Computes the times of a host's schedules, and warns about skipped times and duplicates."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from contextvars import Context
+from datetime import UTC, datetime
+from typing import Final
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.calling.waiters import Waiter
+from paxos_ray.durable.data import missed_times
+from paxos_ray.durable.data.cron import Cron
+from paxos_ray.durable.data.effects import ActiveTimer, TimerOrder
+from paxos_ray.durable.data.missed_times import Plan
+from paxos_ray.durable.runtime.notices import Notices
+from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.answers import ListedTimer
+from paxos_ray.machines.actors.schema.cron_rows import Question
+from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.errors import format_error
+from paxos_ray.retry import Deadline, spawn
+from paxos_ray.wire.errors import InvalidArgument, PaxosError
+
+log = logging.getLogger("paxos_ray")
+
+MAX_WARNINGS: Final = 20
+"""The most warnings per interval. After downtime, thousands of schedules may skip a time."""
+
+_WARNING_INTERVAL_S: Final = 60.0
+
+
+class SchedulePlanner:
+    """The `Planner` of a host of this `group`."""
+
+    def __init__(self, client: Client, group: str, notices: Notices) -> None:
+        self._client = client
+        self._group = group
+        self._notices = notices
+        self._warnings = 0
+        self._interval_end = Deadline(0)
+
+    def plan(self, key: str, name: str, question: Question, fired_ms: int | None) -> Plan | None:
+        """See `Planner`. This node may be missing a time zone that another one had."""
+        try:
+            cron = Cron.unpack(question.cron)
+            plan = missed_times.plan(cron, fired_ms, question.after_ms)
+            if plan.skipped_ms and fired_ms is not None:
+                self._report_skipped(key, name, cron, cron.next_ms(fired_ms), plan.skipped_ms[-1])
+        except Exception as error:  # noqa: BLE001 - one schedule must not stop the host
+            self._notices.alarm_soon(f"a schedule waits for its next time: {format_error(error)}")
+            return None
+        return plan
+
+    def is_outdated(self, packed: bytes, time_ms: int) -> bool:
+        """See `Planner`."""
+        now_ms = self._client.link.hosts.now_ms()
+        try:
+            return missed_times.is_outdated(Cron.unpack(packed), time_ms, now_ms)
+        except InvalidArgument:  # a missing time zone, for which `plan` raises an alarm
+            return False
+
+    def report_outdated(self, key: str, name: str, packed: bytes, time_ms: int) -> None:
+        """See `Planner`."""
+        self._report_skipped(key, name, Cron.unpack(packed), time_ms, time_ms)
+
+    def check_duplicates(
+        self, key: str, added: Sequence[TimerOrder], timers: Mapping[str, ActiveTimer]
+    ) -> None:
+        """See `Planner`."""
+        shared_loop().call_soon_threadsafe(
+            lambda: spawn(self._check_duplicates(key, added, timers)), context=Context()
+        )
+
+    async def _check_duplicates(
+        self, key: str, added: Sequence[TimerOrder], timers: Mapping[str, ActiveTimer]
+    ) -> None:
+        """An actor keeps only one digest of each schedule's expression and call. So this reads the
+        expressions from the store, and tries each with the new call."""
+        try:
+            found = await Waiter(self._client).reader(self._group)(Store.inspect, key)
+        except PaxosError:
+            return
+        for fields, packed in zip(found["timers"], found["crons"], strict=True):
+            name = ListedTimer._make(fields).name
+            if packed is None or name not in timers:
+                continue
+            for order in added:
+                is_same_call = order._replace(cron=packed).repeats == timers[name].repeats
+                if is_same_call and name != order.name:
+                    self._warn(
+                        f"{self._actor(key)} added the unnamed schedule "
+                        f"{Cron.unpack(order.cron).expression!r} for {order.method}, which already "
+                        f"has the schedule {Cron.unpack(packed).expression!r} with the same "
+                        f"arguments. Both will fire. Call context().cancel({name!r}) if that one "
+                        "is obsolete, and pass name= so that an edit replaces a schedule"
+                    )
+                    return
+
+    def _report_skipped(self, key: str, name: str, cron: Cron, first_ms: int, last_ms: int) -> None:
+        times = _format_time(first_ms)
+        if last_ms != first_ms:
+            times = f"all times from {times} to {_format_time(last_ms)}"
+        advice = "To run missed times, pass catch_up= to cron"
+        if cron.catch_up is not None:
+            advice = f"It has catch_up={cron.catch_up}"
+        self._warn(
+            f"the schedule {name!r} ({cron.expression}) of {self._actor(key)} skipped {times} UTC "
+            f"because the actor was busy or not running. {advice}"
+        )
+
+    def _actor(self, key: str) -> str:
+        return f"{self._group}[{decode_key(key)!r}]"
+
+    def _warn(self, text: str) -> None:
+        if self._interval_end.expired:
+            self._interval_end = Deadline(_WARNING_INTERVAL_S)
+            self._warnings = 0
+        self._warnings += 1
+        if self._warnings == MAX_WARNINGS:
+            text += ". More warnings about schedules are suppressed for up to a minute: see inspect"
+        if self._warnings <= MAX_WARNINGS:
+            with suppress(Exception):  # users can add filters and handlers
+                log.warning("%s", text)
+
+
+def _format_time(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%d %H:%M}"

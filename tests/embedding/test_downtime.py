@@ -1,0 +1,94 @@
+"""Schedules and joined starts on an embedded island, across restarts and changes of its clock."""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from paxos_ray import context, query, workflow
+from tests.support.soon import SOON_S, until
+
+pytestmark = pytest.mark.slow
+
+NOON = datetime(2027, 3, 1, 12, tzinfo=UTC)
+DAY = timedelta(days=1)
+
+
+class Reports:
+    def __init__(self):
+        self.days = []
+
+    def schedule(self, expression, catch_up=None):
+        context().cron(expression, self.write, catch_up=catch_up)
+
+    @workflow
+    async def write(self):
+        self.days.append(context().scheduled_time.day)
+
+    @workflow
+    async def sync(self):
+        await context().receive("done")
+
+    @query
+    def written(self):
+        return self.days
+
+
+@pytest.fixture
+def set_clock(monkeypatch):
+    time_ns = time.time_ns
+
+    def set_clock(now):
+        offset_ns = int(now.timestamp()) * 10**9 - time_ns()
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + offset_ns)
+
+    return set_clock
+
+
+def test_three_nights_of_downtime(embed, set_clock):
+    expected = {None: [2], 0: [], 1: [4], 7: [2, 3, 4]}
+    set_clock(NOON)
+    island = embed()
+    reports = island.actors("reports", Reports)
+    for catch_up in expected:
+        reports[str(catch_up)].schedule("30 2 * * *", catch_up)
+    island.shutdown()
+
+    set_clock(NOON + 3 * DAY)
+    reports = embed().actors("reports", Reports)
+    for catch_up, days in expected.items():
+        key = str(catch_up)
+        until(lambda key=key: reports.inspect(key).timers[0].due.day == 5)
+        until(lambda key=key, days=days: reports[key].written() == days)
+        skipped = [time.day for time in reports.inspect(key).timers[0].skipped]
+        assert sorted(days + skipped) == [2, 3, 4]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_an_idle_island_notices_a_corrected_clock(embed, set_clock, restarts):
+    set_clock(NOON + DAY)
+    island = embed()
+    reports = island.actors("reports", Reports)
+    reports["sales"].schedule("* * * * *")
+    if restarts:
+        island.shutdown()
+    set_clock(NOON)
+    if restarts:
+        reports = embed().actors("reports", Reports)
+    until(lambda: reports.inspect("sales").timers[0].due < NOON + DAY)
+
+
+def test_a_join_is_remembered_after_a_restart(embed):
+    def join(island, run_id):
+        sync = island.actors("reports", Reports)["sales"].sync
+        return sync.options(if_open="join", run_id=run_id).start()
+
+    island = embed()
+    run = join(island, "first")
+    assert join(island, "second") == run
+    run.signal("done")
+    run.result(SOON_S)
+    island.shutdown()
+    assert join(embed(), "second").id == "first"
