@@ -29,7 +29,7 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, Blame, EarlyStart, Tu
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turn_control import TurnControl
 from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
-from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES, size_of
 from paxos_ray.machines.actors.schema.run_rows import (
     NO_VERSION,
     NOTE,
@@ -54,6 +54,9 @@ class EarlyActivations:
         self._turns = turns
         self._store = store
         self._record = record
+        self.held_bytes = 0
+        """The approximate size of the outcomes that are held back."""
+        self._held_sizes: dict[EarlyStart, int] = {}
 
     def offer(self, start: Turn, outcome: Outcome, run: ActiveRun) -> None:
         """Prepare the early activation of a run whose start was just recorded, if it can have
@@ -97,8 +100,17 @@ class EarlyActivations:
         if _is_only_a_row(outcome) and self._store.is_open(turn.actor.slot, early.batch):
             return False
         early.outcome = outcome
+        size = _size_of(outcome)
+        self.held_bytes += size - self._held_sizes.get(early, 0)
+        self._held_sizes[early] = size
         self._store.stop_waiting(early.batch)
         return True
+
+    def drop(self, run: ActiveRun) -> None:
+        """Stop waiting for the confirmation of a run's start."""
+        if run.early is not None:
+            self.held_bytes -= self._held_sizes.pop(run.early, 0)
+            run.early = None
 
     def _on_answer(self, actor: Actor, run: ActiveRun) -> None:
         # The batch is no argument, since it would then refer to itself, and keep the run in memory.
@@ -108,7 +120,7 @@ class EarlyActivations:
         is_overruled = (actor.key, run.id) in early.batch.overruled
         if is_overruled and actor.turn is not None:
             actor.turn.is_cancelled = True  # first, since its thread may be waiting for `run.early`
-        run.early = None
+        self.drop(run)
         if is_overruled:
             self._take_back(actor)
         elif early.outcome is not None:
@@ -126,6 +138,20 @@ class EarlyActivations:
             self._record(actor, update)
         else:
             self._turns.abort(actor.turn, Outcome(NO_RESULT, run=update))
+
+
+def _size_of(outcome: Outcome) -> int:
+    """The size of the parts of an outcome that can be large."""
+    parts = [outcome.reply, outcome.state or b""]
+    if (update := outcome.run) is not None:
+        parts += [update.reply, *update.entries, *update.effects.output]
+        parts += [order.payload for order in update.effects.orders]
+    size = sum(map(len, parts))
+    for message in outcome.messages:
+        size += message.size
+    for changes in outcome.items:
+        size += size_of(changes.keys, changes.items)
+    return size
 
 
 def _is_only_a_row(outcome: Outcome) -> bool:

@@ -2,6 +2,7 @@
 
 import logging
 from math import inf
+from unittest.mock import Mock
 
 import pytest
 
@@ -47,6 +48,10 @@ class Job:
         if is_slow:
             outside.hold("method")
         return bytes(MESSAGE_BYTES + 1)
+
+    @workflow
+    async def grow(self):
+        self.padding = bytes(20_000)
 
     @workflow(pinned=True)
     async def pinned(self):
@@ -210,3 +215,25 @@ def test_an_overruled_activation_stores_no_large_result(jobs, overruled, monkeyp
     outside.release("method")
     until(lambda: dropped)
     assert not kept
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("patient")
+def test_no_turn_starts_while_large_outcomes_wait_for_confirmation(jobs, monkeypatch):
+    attempts_to_start = []
+    hold = EarlyActivations.hold
+
+    def try_next_turn(self, *arguments):
+        is_held = hold(self, *arguments)
+        with monkeypatch.context() as patch:
+            start = Mock(return_value=None)
+            patch.setattr(type(self._turns.scheduler), "start", start)
+            self._turns.next()
+        attempts_to_start.append(start.call_count)
+        return is_held
+
+    monkeypatch.setattr("paxos_ray.durable.host.turns.MAX_UNSENT_BYTES", 10_000)
+    monkeypatch.setattr(EarlyActivations, "hold", try_next_turn)
+    for key in "abc":
+        jobs[key].grow.start().result(SOON_S)
+    assert set(attempts_to_start) == {0}
