@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import ActorErased, Limit, context, step, workflow
+from paxos_ray import ActorErased, Limit, TimedOut, context, step, workflow
 from paxos_ray.durable import actors
 from paxos_ray.machines import LEVEL, Replica
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
@@ -30,6 +30,9 @@ WRITES = {
         idempotency_key="key"
     )(data),
     "signal": lambda island, data: island.actors("profiles").run("bob", "open").signal("x", data),
+    "ask": lambda island, data: (
+        island.actors("profiles").run("bob", "open").ask("x", data, timeout_s=0.1)
+    ),
     "map": lambda island, data: island.map("addresses").put("ann", data),
     "message": lambda island, data: island.map("addresses").put.send("ann", data),
     "queue": lambda island, data: island.queue("letters").put(data),
@@ -67,6 +70,8 @@ def write_everywhere() -> None:
                 WRITES[name](context().island, marker(name))
             except ActorErased:
                 shared_probe().rejected.append(name)
+            except TimedOut:
+                pass  # nobody answers the request
     finally:
         shared_probe().finished.set()
 

@@ -453,6 +453,30 @@ def erasure(shop: Shop) -> None:
     assert store.change("erase", KEY, tuple(ErasureCursor())) == (3, None)
 
 
+def erased_work(shop: Shop) -> None:
+    """Erase an actor with detached steps, and let a method start an erased run again."""
+    steps(shop)
+    store = Store(shop)
+    _end_run(store, 4, "failed", "fenced")
+    start = NAME, "actors.start_run", (KEY, "again", "add", b"", bytes(16), True)
+    shop.send(with_key(start, "0" * 64, 10_000, b"digest"))
+    store.change("erase", KEY, tuple(ErasureCursor()))
+    store.change("confirm_erasure", (KEY, "id", "a", 1))
+    shop.send(start)
+    assert "fenced" in repr(store.ask("attempts", []))
+    assert "ActorErased" in repr(shop.replica.query(REGISTRY, "messages.dead", (10,)))
+
+
+def signal_backlogs(shop: Shop) -> None:
+    """Flood a queued run with signals."""
+    store = Store(shop)
+    store.deploy(hosts=1, max_waiting=5)
+    store.change("start_run", KEY, "id", "add", b"", b"", True)
+    for _ in range(2):
+        store.change("notify_run", KEY, "id", SIGNAL_RUN, b"signal", False)
+    assert shop.replica._objects.messages.full()
+
+
 def _end_run(store: Store, commit: int, state: str, id: str) -> None:
     host, epoch = store.fetch("epoch", SLOT)
     run = RunRow(SLOT, KEY, id, "add", state, entries=(b"start",))
@@ -537,6 +561,8 @@ def main() -> None:
         sources,
         inline_parts,
         erasure,
+        erased_work,
+        signal_backlogs,
         replies,
     ):
         shop = Shop(ScriptedLog())

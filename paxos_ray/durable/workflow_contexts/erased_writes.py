@@ -20,7 +20,12 @@ _CLEANUP_METHODS: Final = frozenset(
         "configure",  # sent when a handle is created
     )
 )
-_STORING_ACTOR_METHODS: Final = "actors.post", "actors.deliver", "actors.keep_value"
+_STORING_ACTOR_METHODS: Final = (
+    "actors.post",
+    "actors.deliver",
+    "actors.keep_value",
+    "actors.ask_run",
+)
 
 
 def without_data(operation: Operation) -> Operation | None:
