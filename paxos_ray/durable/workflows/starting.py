@@ -142,6 +142,8 @@ class RunStarter(NamedTuple):
         response = await self.send(waiter, args, kwargs)
         response.is_read = True
         run = await waiter.result(response, limit_s=None)
+        if self.options.joins and calling_step() is not None:
+            await self._warn_of_own_id(waiter, run.id)
         if response.overdue_check is not None:  # a script could exit before the warning
             with suppress(TimedOut):
                 await waiter.result(response.overdue_check, CHECK_TIMEOUT_S)

@@ -59,6 +59,10 @@ class Mailbox:
     async def join_in_workflow(self):
         joining(context().actors["ann"]).start()
 
+    @workflow
+    async def join_itself(self):
+        return await step(context().actors["ann"].join_itself.options(if_open="join").start)
+
     def join_in_method(self):
         joining(context().actors["ann"]).start()
 
@@ -206,6 +210,13 @@ def test_a_step_can_lend_its_place_to_a_blocked_run(island):
     island.advance(0)
     assert blocked.status().state == "waiting"
     assert finish(blocked) == parent.result() == "blocked"
+
+
+@slow
+def test_a_step_that_joins_its_own_run_is_warned(boxes, caplog):
+    run = boxes["ann"].join_itself.start()
+    assert run.result() == run
+    assert "its own run" in caplog.text
 
 
 @slow
