@@ -34,6 +34,7 @@ if TYPE_CHECKING:
         WaitingMessage,
     )
 
+_SKIPPED_COLUMNS = ["Method", "Name", "Time"]
 _TURN_COLUMNS = ["Method", "For", "Waiting behind it", "Now at"]
 
 
@@ -107,6 +108,15 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
         ]
         for timer in found.timers
     ]
+    skipped: list[list[Cell]] = [
+        [
+            {"code": texts.plain(timer.method)},
+            texts.plain(timer.name or ""),
+            f"{time:%Y-%m-%d %H:%M} UTC",
+        ]
+        for timer in found.timers
+        for time in reversed(timer.skipped)
+    ]
     running = [_turn(found.running)] if found.running else []
     stateless = "It has no attributes." if found.attributes == {} else "It is not created yet."
     tables = [
@@ -115,6 +125,7 @@ def actor_sheet(request: Request, parameter: str) -> Sheet:
         Table("Running turn", _TURN_COLUMNS, running, "Its host reports none."),
         _waiting_messages(found.messages),
         first_rows("Timers", ["Method", "Name", "Due", "Repeats"], timers, "It has no timers."),
+        *([first_rows("Skipped times", _SKIPPED_COLUMNS, skipped, "")] if skipped else []),
     ]
     if found.run_id is not None:
         run = run_link(request.name, found.key, found.run_id)

@@ -170,6 +170,26 @@ def test_a_schedule_is_shown_with_its_next_time(shop: Any, page: Page) -> None:
     assert due.endswith("17:30:00 UTC")
 
 
+def test_the_skipped_times_of_a_schedule_are_shown(shop: Any, page: Page) -> None:
+    class Nightly:
+        def begin(self) -> None:
+            paxos_ray.context().cron("30 2 * * *", self.begin, name="job")
+
+        @paxos_ray.workflow
+        async def occupy(self) -> None:
+            await paxos_ray.context().receive("done")
+
+    nightly = shop.actors("nightly", Nightly)["a"]
+    nightly.begin()
+    run = nightly.occupy.start()
+    shop.advance(2 * 86_400_000)
+    run.signal("done")
+    shop.advance(0)
+    ((method, name, skipped),) = page.rows("nightly", "Skipped times", key="text:a")
+    assert (method, name) == ("begin", "job")
+    assert skipped.endswith("02:30 UTC")
+
+
 def test_dead_messages_to_objects_are_shown(shop: Any, page: Page) -> None:
     shop.deploy("till", Till).ring.send(5)
     shop.advance(3_600_000)
