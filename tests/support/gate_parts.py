@@ -50,6 +50,7 @@ PARTS = {
         "released/test_backup.py",
         "released/test_change_to_source.py",
         "released/test_durable_upgrade.py",
+        "released/test_erasure.py",
         "released/test_mixed.py",
         "released/test_orders.py",
         "released/test_pipelines.py::test_runs_go_on_through_a_live_upgrade[oldest]",

@@ -98,7 +98,10 @@ class RunMail:
         """Handle a message that is not for the open run. Its own run is queued, or has ended."""
         queued = _queued_start_for(turn)
         if queued is not None and turn.method == SIGNAL_RUN:
-            queued.start = replace(queued.start, early_mail=(*queued.start.early_mail, turn))
+            if queued.start.early_mail is None:
+                queued.start = replace(queued.start, early_mail=[turn])
+            else:  # copying the list for each signal would let a flood stall the host
+                queued.start.early_mail.append(turn)
             return
         if queued is not None and turn.method in (CANCEL_RUN, END_RUN):
             # The store cancels a queued run when its message is removed.

@@ -174,6 +174,9 @@ class OldForms(
     @change(parent=PARENT, method=_START_OR_MESSAGE, arguments=TUPLE)
     def for_parent(self, context: Context, parent: Fields, method: str, arguments: Fields) -> int:
         """The envelope for the `parent` of a start or a message."""
+        match method, arguments:
+            case ("actors.post", _) | (_, (_, _, _, _, _, False, *_)):  # not `is_committed`
+                self._check_sender(Parent._make(parent))
         number = self._apply_enclosed(context, method, arguments)
         key, id_or_method, *_ = arguments
         if method in _MESSAGES:

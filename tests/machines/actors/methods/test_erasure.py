@@ -10,10 +10,11 @@ import pytest
 from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.methods import erasure_methods
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
+from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.rows import AFTER, DEAD
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, SIGNAL_RUN, RunRow
 from paxos_ray.machines.actors.schema.step_rows import ASK, StepOrder
-from paxos_ray.machines.errors import UnknownMethod
+from paxos_ray.machines.errors import ActorErased, UnknownMethod
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY, with_key
 from paxos_ray.machines.replica import erasure
@@ -196,3 +197,20 @@ def test_an_earlier_level_has_no_erasure() -> None:
     store = Store(Shop(ScriptedLog()), Feature.ERASURE - 1).start()
     with pytest.raises(UnknownMethod):
         erase(store)
+
+
+@pytest.mark.parametrize("level", [Feature.ERASURE, Feature.ERASED_WORK])
+def test_the_steps_of_older_hosts_are_fenced(level: int) -> None:
+    store = Store(Shop(ScriptedLog()), level).start()
+    assert commit_runs(store, 1, RunRow(SLOT, KEY, "id", "add", RUNNING, entries=(b"start",)))
+    erase_all(store)
+    envelope = "for_parent", tuple(Parent(NAME, KEY, "id", is_cleanup=False))
+    message = "actors.post", (KEY, "add", SECRET, 0, 1)
+    if level < Feature.ERASED_WORK:
+        assert store.change(*envelope, *message)
+        return
+    for write in (message, ("actors.start_child", (KEY, "child", "add", SECRET, b"", False, ""))):
+        with pytest.raises(ActorErased):
+            store.change(*envelope, *write)
+    committed = "sbob", "child", "add", b"", b"", True, ""
+    assert store.change(*envelope, "actors.start_child", committed)
