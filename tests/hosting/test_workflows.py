@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -171,6 +172,22 @@ def job(jobs, request):
 def await_signal_wait(run) -> None:
     until(lambda: (status := run.status()).has_ended or "'go'" in (status.waits_for or ""))
     assert run.status().error is None
+
+
+def test_a_reply_survives_the_loss_of_its_host(jobs) -> None:
+    class Tally:
+        @workflow
+        async def count(self):
+            for number in range(3):
+                (await context().request("next")).reply(number)
+
+    tallies = paxos_ray.attach("workflows-on-ray").actors("tallies", Tally, hosts=1)
+    run = tallies["a"].count.start()
+    assert run.ask("next", idempotency_key="first") == 0
+    (host,) = tallies.status().hosts
+    os.kill(host.pid, signal.SIGKILL)
+    assert asyncio.run(run.ask_async("next", timeout_s=SOON_S)) == 1
+    assert run.ask("next", idempotency_key="first") == 0
 
 
 def test_results_and_errors_of_ray_are_replayed(jobs, job) -> None:

@@ -51,10 +51,15 @@ class Waiter:
         """See `Client.read`."""
         return await self.client.read_async(query, limit_s)
 
-    async def write(self, operation: Change[T], timeout_s: Duration | None = TIMEOUT_S) -> T:
+    async def write(self, operation: Change[T]) -> T:
         """The result of a change. Raises `UpgradeNeeded` if the island lacks its feature level."""
         await self.require(level_of(operation))
-        return await self.result(await self._write(operation), limit_of(timeout_s))
+        return await self.result(await self._write(operation), limit_of(TIMEOUT_S))
+
+    async def write_within(self, operation: Change[T], limit_s: float | None) -> T:
+        """The result of a change whose level the caller has checked. Waits at most `limit_s` for
+        capacity, and as long for the result."""
+        return await self.result(await self._write(operation, limit_s), limit_s)
 
     async def result(self, response: Response[T], limit_s: float | None) -> T:
         """See `Response.result`."""
@@ -101,8 +106,8 @@ class Waiter:
     def _references(self) -> References:
         return self.client.link.references
 
-    async def _write(self, operation: Change[T]) -> Response[T]:
-        return await self.client.write_async(operation)
+    async def _write(self, operation: Change[T], patience_s: float | None = None) -> Response[T]:
+        return await self.client.write_async(operation, patience_s)
 
 
 class Blocking(Waiter):
@@ -138,8 +143,8 @@ class Blocking(Waiter):
         """See `Waiter`."""
         return lend_arguments(self.client, method, pickled)
 
-    async def _write(self, operation: Change[T]) -> Response[T]:
-        return self.client.write(operation)
+    async def _write(self, operation: Change[T], patience_s: float | None = None) -> Response[T]:
+        return self.client.write(operation, patience_s)
 
 
 def awaiting(client: Client) -> Waiter:

@@ -11,6 +11,7 @@ import pickle
 import secrets
 from concurrent.futures import Future
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import Any, Final, NamedTuple, cast
 
@@ -49,7 +50,7 @@ from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.scalar_types import ATOMS
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.errors import Overloaded, TimedOut
 from paxos_ray.wire.large_values import Content
 
 _FREED_BYTES: Final = 16 << 10
@@ -95,7 +96,7 @@ class Asking:
     ) -> bytes:
         """Send the request and wait for its reply."""
         compared = value if compare_by is None else text("compare_by", compare_by)
-        await self._waiter.require(Feature.REPLIES, self._send_limit_s())
+        await self._require_level()
         packed = await self._pack(value)
         if key is None and (step := calling_step()) is not None:
             key = step._key_for_call((self._handle, ("ask", self._name, value), {}))
@@ -112,10 +113,17 @@ class Asking:
             self._free(request.idempotency_key)
         return reply
 
+    async def _require_level(self) -> None:
+        if self._client.level < Feature.REPLIES and self._client.is_folder_client:
+            # Unlike the level check, a read waits for a worker that is down, and says so.
+            query = query_of(self._run.group, Store.deployment, ["class"])
+            await self._waiter.ask(query, self._send_limit_s() or inf)
+        await self._waiter.require(Feature.REPLIES, self._send_limit_s())
+
     async def _pack(self, value: Any) -> bytes:
         caller = ActorCaller.of(self._client, self._run.group)
         if type(value) not in ATOMS:  # its pickle may name classes of the deployed application
-            await caller.learn_source(self._waiter)
+            await caller.learn_source(self._waiter, self._send_limit_s())
         return pack_arguments(
             self._client, "ask", (value,), {}, caller.known_classes, may_be_large=True
         )
@@ -163,7 +171,7 @@ class Asking:
             large_value=None if content is None else (content.id, content.reference),
         )
         keyed = with_key(change, request.idempotency_key, request.ttl_ms, request.digest)
-        return await self._waiter.write(cast("Change[bytes]", keyed), self._send_limit_s())
+        return await self._waiter.write_within(cast("Change[bytes]", keyed), self._send_limit_s())
 
     async def _wait(self, key: str) -> bytes:
         client = self._client
@@ -192,7 +200,7 @@ class Asking:
         """Return a reply that is committed by now. Otherwise raise `TimedOut` with the reason."""
         try:
             found = await self._waiter.ask(query, ANSWER_S)
-        except TimedOut:
+        except (TimedOut, Overloaded):
             reason = "The island is not responding"
         else:
             if isinstance(found, bytes):

@@ -12,6 +12,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.client.outages import outages
+from paxos_ray.durable.workflows import asking
 from paxos_ray.embedding import command_server, owner_proxy
 from paxos_ray.embedding.clients import worker_proxy
 from paxos_ray.embedding.clients.folder_client import folder_client
@@ -58,6 +59,7 @@ def test_a_request_gets_its_reply_from_the_next_worker(shop, how):
 
 
 def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
+    monkeypatch.setattr(asking, "ANSWER_S", 0.1)
     monkeypatch.setattr(worker_proxy, "WARN_AFTER_S", 0.0)
     island = shop.attach()
     orders = island.actors("orders")
@@ -67,6 +69,7 @@ def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
         lambda: pending.result(0.1),
         lambda: orders["ann"].add(timeout_s=0.1),
         lambda: orders.run("ann", "a").result(0.1),
+        lambda: orders.run("ann", "a").ask("quote", Item("rope"), timeout_s=0.1),
         lambda: asyncio.run(orders.runs_async(timeout_s=0.1)),
         lambda: island.counter("sold").increment(timeout_s=0.1),
         lambda: island.lock("till").acquire(timeout_s=0.1),
