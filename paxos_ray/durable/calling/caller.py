@@ -124,17 +124,18 @@ class ActorCaller:
         source = source_of(fields) if fields else None
         return None if source is None else Catalogue({}, Application(source.packages))
 
-    async def learn_source(self, waiter: Waiter) -> None:
+    async def learn_source(self, waiter: Waiter, limit_s: float | None = None) -> None:
         """Ask whether the actors have source, unless that is known. An outage fails no call, and
-        delays only the first. A host knows its own application, and never asks."""
+        delays only the first. A host knows its own application, and never asks. A folder's client
+        waits for its worker, for at most `limit_s`."""
         if self.about or self._source_fields or self._client.is_in_host or current_context.get():
             return
         query = query_of(self._name, Store.deployment, ["source", "fingerprint"])
         if self._client.is_folder_client:  # its worker is routinely down, so it does not guess
             if isinstance(waiter, Blocking):
-                self._source_fields = read_from_worker(self._client, query)
+                self._source_fields = read_from_worker(self._client, query, limit_s)
             else:
-                self._source_fields = await waiter.ask(query, inf)
+                self._source_fields = await waiter.ask(query, limit_s or inf)
             return
         read = self._source_read
         try:

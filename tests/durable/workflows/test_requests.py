@@ -334,3 +334,13 @@ def test_ask_needs_the_feature_level(run, monkeypatch):
     monkeypatch.setattr(Feature, "REPLIES", LEVEL + 1)
     with pytest.raises(paxos_ray.UpgradeNeeded):
         run.ask("add", "tea")
+
+
+@slow
+def test_requests_cannot_flood_a_queued_run(island):
+    cart = island.actors("carts", Cart, max_waiting=400)["ann"]
+    reaches(cart.shop.start(), "waiting")
+    queued = cart.shop.start()
+    with pytest.raises(paxos_ray.TooManyMessages, match="queued or paused"):  # noqa: PT012
+        for size in range(400):
+            send(queued, size)
