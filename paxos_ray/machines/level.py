@@ -292,6 +292,10 @@ class Feature:
     """The store records the order in which runs fail."""
     FRAMED_BACKUPS: Final = 20
     """Backups and archives use format 3, which is compressed with zstd and can be encrypted."""
+    MEMBER_DIGESTS: Final = 20
+    """Enum members are matched by name even if their values are containers or objects."""
+    FIELD_DEFAULTS: Final = 20
+    """A journal records the omitted arguments whose default is pydantic's `Field`."""
     SCRUB: Final = 20
     """Snapshots contain the position of the latest erasure, and all citizens overwrite the data
     that they delete from their files."""

@@ -59,6 +59,7 @@ from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.fingerprint import fingerprints
 from paxos_ray.machines.pickling.hidden_fields import hidden_fields, hidden_fields_in
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
+from paxos_ray.machines.pickling.member_values import is_digest
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 from paxos_ray.machines.standard.backlog import MAX_WAITING
@@ -290,6 +291,9 @@ def successor(
         if is_new_code and current is not None:
             replaced_in = new["former"].pop(code["fingerprint"], None)
             new["former"][current["fingerprint"]] = generation
+        if current is not None:
+            _add_former_packages(new, current)
+            new["layouts"] = plain(_with_member_digests(current))
         _add_layouts(new, cls, generation)
     # If earlier code comes back, this is the last generation that has had it.
     returns_to = None if replaced_in is None else replaced_in - 1
@@ -332,6 +336,43 @@ def _add_modules(deployment: Deployment, cls: type, code: Code) -> None:
     own = _own_classes(cls, code)
     modules = {each.__module__ for each in own} - {"__main__"}
     deployment["modules"] = sorted(modules.union(deployment["modules"]))
+
+
+def _add_former_packages(new: Deployment, current: Deployment) -> None:
+    """Record the top-level packages and modules that leave the application's files."""
+    before = source_of(current)
+    after = source_of(new)
+    removed = set(before.packages if before else ()).difference(after.packages if after else ())
+    if removed:
+        new["former_packages"] = sorted(removed.union(current.get("former_packages", ())))
+
+
+def _with_member_digests(current: Deployment) -> list[LayoutChange]:
+    """A deployment's layouts, including the enum members that releases before 0.16 left out. These
+    come from its pickled code, so stored values keep the meaning that this code gives them."""
+    changes = layouts_of(current)
+    enums = {key: layout for key, layout in changes[-1].unpack().items() if layout.form == "enum"}
+    if not enums or source_of(current) is not None:
+        return changes
+    pickled: dict[Key, Layout] = {}
+    for packed in (*(packed for _, _, packed in current["companions"]), current["code"]):
+        with suppress(Exception):  # then its members are matched by value
+            pickled.update(layouts_in(packed))
+    missing = {
+        key: [(name, value) for name, value in pickled[key].members if is_digest(value)]
+        for key, layout in enums.items()
+        if pickled.get(key, layout) != layout
+    }
+
+    def completed(change: LayoutChange) -> LayoutChange:
+        layouts = change.unpack()
+        for key in layouts.keys() & missing.keys():
+            layout = layouts[key]
+            if layout.form == "enum" and layout == layout.without_digests():
+                layouts[key] = layout._replace(members=(*layout.members, *missing[key]))
+        return LayoutChange.of(change.since, layouts, change.hidden())
+
+    return list(map(completed, changes)) if missing else changes
 
 
 def _add_layouts(deployment: Deployment, cls: type, generation: int) -> None:

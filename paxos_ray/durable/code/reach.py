@@ -242,7 +242,7 @@ def code_in(value: Any) -> list[CodeType | tuple[Any, ...]]:
             if type(function) is FunctionType
             for code in code_in(function)
         ]
-        return [tuple(layout_of(value)), *codes]
+        return [tuple(layout_of(value).without_digests()), *codes]  # as in stored digests
     code = value.__code__
     # Code that a library has generated can differ in each run.
     if not is_user_module(value.__module__) or "generated" in code.co_filename:

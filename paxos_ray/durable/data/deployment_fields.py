@@ -134,6 +134,8 @@ class Deployment(Code, Settings, Layouts, _Versions, _Migrations):
     with the generation that has replaced it."""
     modules: list[str]
     """The names that the modules of its classes have had in any program."""
+    former_packages: NotRequired[list[str]]
+    """The top-level packages and modules that have ever left its application's files."""
     migrations: list[Fields]  # of `Migration`
     withdrawn: list[Fields]  # of `Withdrawal`
     environment: NotRequired[Fields | None]  # see `environment_of`

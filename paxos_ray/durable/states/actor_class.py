@@ -29,6 +29,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.durable.calling.large_values import expand
 from paxos_ray.durable.code.deployment import functions_of
+from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.import_guard import ImportGuard, watch_imports
 from paxos_ray.durable.code.installed_code import installed_code
 from paxos_ray.durable.code.program_code import ProgramCode
@@ -132,6 +133,7 @@ class ActorClass:
         if program is not None:  # the program may patch its class, as tests do
             originals = program.functions if program.cls is self.cls else self.functions
             self.functions = PatchableMethods(self.cls, originals)
+        self.field_defaults = field_defaults_of({**self.functions, "__init__": self.cls.__init__})
         self.queries = frozenset(name for name, query in deployment["methods"].items() if query)
         self.workflows = frozenset(
             name for name, function in self.functions.items() if is_workflow(function)
@@ -180,6 +182,8 @@ class ActorClass:
     def create(self, complete: Callable[[Any], Any]) -> Any:
         """A new actor. `complete` waits for a coroutine."""
         args, kwargs = self.arguments(self._deployment["arguments"])
+        if "__init__" in self.field_defaults:
+            kwargs |= self.field_defaults["__init__"].for_call(args, kwargs)
         if not inspect.iscoroutinefunction(self.cls.__init__):
             return self.cls(*args, **kwargs)
         instance = self.cls.__new__(self.cls)
@@ -436,7 +440,7 @@ def _load_code(
     """The code from the application's files, from the `program`, or else from its pickle."""
     if (source := source_of(deployment)) is not None:
         modules = deployment["modules"] if isinstance(client.link.hosts, ProgramHosts) else ()
-        return ImportedCode(client, group, source, modules)
+        return ImportedCode(client, group, source, modules, deployment.get("former_packages", ()))
     if program is not None:
         return OwnCode(program, deployment)
     return PickledCode(client, deployment, warn)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from types import FunctionType
 from typing import Any
@@ -17,12 +18,18 @@ from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWa
 from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source.loading import import_class
-from paxos_ray.durable.states.loaded_code import LoadedCode, imported_class
+from paxos_ray.durable.states.loaded_code import (
+    LoadedCode,
+    check_not_moved,
+    describe_moved,
+    imported_class,
+)
 from paxos_ray.durable.states.state_pickling import has_finalizer
+from paxos_ray.machines.pickling.by_name import named_member
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, key_of, load_class, unpack
 from paxos_ray.machines.pickling.layouts import Layout, layout_of
 from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline
-from paxos_ray.machines.pickling.user_modules import MAIN_MODULES
+from paxos_ray.machines.pickling.user_modules import MAIN_MODULES, is_user_module
 
 
 class ImportedCode(LoadedCode):
@@ -32,10 +39,16 @@ class ImportedCode(LoadedCode):
     Its classes can move out of these, and out of any other module that the program imports."""
 
     def __init__(
-        self, client: Client, group: str, record: SourceRecord, known_modules: Collection[str] = ()
+        self,
+        client: Client,
+        group: str,
+        record: SourceRecord,
+        known_modules: Collection[str] = (),
+        former_packages: Collection[str] = (),
     ) -> None:
         self._application, self.cls = import_class(client, group, record)
         self._known_modules = () if self._application.prefix else known_modules
+        self._former_packages = former_packages
         self._module = record.module
         self._classes: dict[Key, type] = {ACTOR_CLASS: self.cls}
         self._arrived: dict[Key, type] = {}  # with their code, from outside the application
@@ -111,10 +124,17 @@ class ImportedCode(LoadedCode):
         if cls is not None:
             return cls
         if not packed or (is_outline(packed) and (has_moved or self._application.owns(module))):
-            raise LookupError(
-                f"the module {module if packed else self._module} lacks the class {name} in this "
-                "version. If the class has moved or was renamed, keep its old name as an alias "
-                "there, until no stored value has it"
-            )
-        cls = load_class(packed, self.known_class)
-        return cls if is_outline(packed) else self._arrived.setdefault(key, cls)
+            raise LookupError(describe_moved(module if packed else self._module, name))
+        if not is_outline(packed):
+            return self._arrived.setdefault(key, load_class(packed, self.known_class))
+        cls = self._installed_class(key) or load_class(packed, self.known_class)
+        return check_not_moved(cls, self._former_packages)
+
+    def _installed_class(self, key: Key) -> type | None:
+        """The class of a former part of the application that is now an installed library."""
+        module, name = key
+        if module.partition(".")[0] in self._former_packages and not is_user_module(module):
+            with suppress(ImportError, LookupError):
+                found = named_member(module, name)
+                return found if isinstance(found, type) else None
+        return None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from types import FunctionType
 from typing import Any, Protocol
 
@@ -12,6 +12,7 @@ from paxos_ray.durable.states.class_table import UnequalConstant
 from paxos_ray.machines.pickling.applications import member_of
 from paxos_ray.machines.pickling.by_value import Catalogue, Key
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.pickling.outlines import is_stand_in
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 
@@ -59,6 +60,25 @@ class LoadedCode(Protocol):
 
     def lend_names(self) -> None:
         """Let the standard pickle find this code. Only for a process that has no other."""
+
+
+def check_not_moved(cls: type, former_packages: Collection[str]) -> type:
+    """Return a value's class. Raises `LookupError` if it only stands in for a class that the
+    application once had, because the value would silently lose its methods."""
+    if is_stand_in(cls) and cls.__module__.partition(".")[0] in former_packages:
+        raise LookupError(
+            f"{describe_moved(cls.__module__, cls.__qualname__)}. That module is no longer "
+            "deployed, so add its file with source=Source(include=[...])"
+        )
+    return cls
+
+
+def describe_moved(module: str, name: str) -> str:
+    """The message for a stored value whose class is no longer in its module."""
+    return (
+        f"the module {module} lacks the class {name} in this version. If the class has moved or "
+        "was renamed, keep its old name as an alias there, until no stored value has it"
+    )
 
 
 def imported_class(module: str, name: str) -> type | None:

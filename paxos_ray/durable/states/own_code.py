@@ -23,7 +23,7 @@ from paxos_ray.durable.code.shared_values import GlobalValueWatch, SharedValueWa
 from paxos_ray.durable.code.text_loading import load_migration
 from paxos_ray.durable.data.deployment_fields import Deployed, layouts_of
 from paxos_ray.durable.states.class_table import UnequalConstant
-from paxos_ray.durable.states.loaded_code import LoadedCode, imported_class
+from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved, imported_class
 from paxos_ray.durable.states.state_pickling import (
     DeployedClassLoader,
     has_finalizer,
@@ -162,7 +162,10 @@ class OwnCode(LoadedCode):
                 f"the module of {self._deployment['class']} no longer has the class {name}, which "
                 "it needs until no state has an instance"
             )
-        return cls or class_of_caller(key, packed, partial(load_class, known=self.known_class))
+        if cls is not None:
+            return cls
+        cls = class_of_caller(key, packed, partial(load_class, known=self.known_class))
+        return check_not_moved(cls, self._deployment.get("former_packages", ()))
 
 
 class PatchableMethods(dict[str, Any]):

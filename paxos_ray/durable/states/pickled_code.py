@@ -28,7 +28,7 @@ from paxos_ray.durable.data.deployment_fields import (
     layouts_of,
 )
 from paxos_ray.durable.states.class_table import ClassTable
-from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.loaded_code import LoadedCode, check_not_moved
 from paxos_ray.durable.states.pickled_names import lend_names
 from paxos_ray.durable.states.state_pickling import (
     has_finalizer,
@@ -187,7 +187,7 @@ class PickledCode(LoadedCode):
                 f"the pickled code lacks the class {'.'.join(key)}: import it at the top of the "
                 f"module of {self._deployment['class']}, or deploy with source=True"
             )
-        return cls
+        return check_not_moved(cls, self._deployment.get("former_packages", ()))
 
 
 def _add_later_globals(functions: list[FunctionType]) -> None:

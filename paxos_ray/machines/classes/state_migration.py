@@ -39,6 +39,7 @@ class StateMigration:
         self._names = dict.fromkeys((*new.catalogue.names(), *self._sent))
         self._old_layouts = layouts_in(old.code.packed) if self._by_name else {}
         self._loader = FieldMatcher(new.catalogue, self._find, self._old_layouts.get)
+        self._loader.matches_digests = level >= Feature.MEMBER_DIGESTS
         self._moves: dict[Key, Key] = {}  # from old names to new ones
         self._orphans: dict[type, Key] = {}  # old classes that the new program seems to lack
 

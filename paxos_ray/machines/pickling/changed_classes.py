@@ -32,6 +32,7 @@ from paxos_ray.machines.pickling.by_value import (
 )
 from paxos_ray.machines.pickling.database_rows import ROW_MAKERS, complete_row, is_mapped, is_model
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
+from paxos_ray.machines.pickling.member_values import is_plain, member_digest
 from paxos_ray.machines.values.convert import DURABLE_COLLECTIONS
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -70,6 +71,9 @@ class FieldMatcher:
     refuses_renames = False
     """Whether it is a `Mismatch` in any class if one field is gone and another is new. Otherwise a
     plain `__dict__` keeps the old value for a migration, and the new field gets its default."""
+
+    matches_digests = True
+    """Whether enum members are matched as from `Feature.MEMBER_DIGESTS` on."""
 
     buffers: Buffers = ()
 
@@ -158,7 +162,11 @@ class FieldMatcher:
         return cls
 
     def _compare(self, cls: type, old: Layout | None) -> None:
-        if old is not None and old != layout_of(cls):
+        if old is None or old == layout_of(cls):
+            return
+        if not self.matches_digests:
+            old = old.without_digests()
+        if old != layout_of(cls).without_digests():
             self._old[cls] = old
             self._leave_fast_attempt()
 
@@ -279,7 +287,9 @@ def unpack_arguments(payload: bytes, catalogue: Catalogue, find: Find | None, le
     `Mismatch`, and whatever unpickling raises."""
     if level < Feature.FIELDS_BY_NAME or (find is None and b"resolve" not in payload):
         return unpack(payload, catalogue, find)
-    return FieldMatcher(catalogue, find).load_complete(payload)
+    loader = FieldMatcher(catalogue, find)
+    loader.matches_digests = level >= Feature.MEMBER_DIGESTS
+    return loader.load_complete(payload)
 
 
 def unpack_result(packed: bytes) -> Any:
@@ -410,6 +420,8 @@ def _member(cls: Any, old: Layout, value: Any) -> Any:
             raise Mismatch(f"the flags of {cls.__qualname__} have changed, and {value} has no name")
         return reduce(or_, (_named(cls, old, name, bit) for name, bit in bits.items()), cls(0))
     name = next((name for name, old_value in old.members if old_value == value), None)
+    if name is None and not is_plain(value) and (digest := member_digest(value)):
+        name = next((name for name, old_value in old.members if old_value == digest), None)
     return value if name is None else _named(cls, old, name, value)
 
 

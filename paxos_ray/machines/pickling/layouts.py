@@ -7,7 +7,7 @@ classes that another Python has compiled.
 from __future__ import annotations
 
 import pickle
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from enum import Enum
@@ -17,7 +17,13 @@ from io import BytesIO
 from typing import Any, Literal, NamedTuple
 
 from paxos_ray.machines.pickling.class_loader import CLASS_MAKERS, Key
-from paxos_ray.machines.values.scalar_types import ATOMS
+from paxos_ray.machines.pickling.member_values import (
+    VALUE_TYPES,
+    is_digest,
+    is_plain,
+    member_digest,
+    pickled_parts,
+)
 
 Form = Literal["class", "dataclass", "attrs class", "pydantic model", "NamedTuple", "enum"]
 
@@ -35,7 +41,13 @@ class Layout(NamedTuple):
     private: tuple[str, ...] = ()
     """The private attributes of a pydantic model."""
     members: tuple[tuple[str, Any], ...] = ()
-    """The names and values of an enum's members, as far as the values are plain."""
+    """The names and values of an enum's members. A value that is not plain has a `member_digest`
+    in its place, or is left out."""
+
+    def without_digests(self) -> Layout:
+        """The layout as releases before 0.16 computed it."""
+        plain = tuple((name, value) for name, value in self.members if not is_digest(value))
+        return self._replace(members=plain)
 
 
 @lru_cache(maxsize=1024)
@@ -65,14 +77,21 @@ def layouts_in(packed: bytes) -> Mapping[Key, Layout]:
 
 
 def _enum_layout(members: Mapping[str, Any]) -> Layout:
-    return Layout("enum", members=tuple(each for each in members.items() if _is_plain(each[1])))
+    others = {name: value for name, value in members.items() if not is_plain(value)}
+    digests = {name: member_digest(value, _parts_of) for name, value in others.items()}
+    counts = Counter(digests.values())
+    plain = [(name, value) for name, value in members.items() if name not in others]
+    unique = [(name, digest) for name, digest in digests.items() if digest and counts[digest] == 1]
+    return Layout("enum", members=(*plain, *unique))
 
 
-def _is_plain(value: Any) -> bool:
-    kind = type(value)
-    if kind is tuple:
-        return all(map(_is_plain, value))
-    return kind in ATOMS or (kind.__module__, kind.__name__) in _VALUE_TYPES
+def _parts_of(value: Any) -> tuple[Any, Any]:
+    """The `pickled_parts` of an object or its placeholder."""
+    if not isinstance(value, _Placeholder):
+        return pickled_parts(value)
+    if value.is_global:
+        raise TypeError("a class or function has no parts")
+    return value.args, value.state
 
 
 def _layout(attributes: Mapping[str, Any]) -> Layout:
@@ -124,6 +143,7 @@ class _Placeholder:
     origin: Key
     args: tuple[Any, ...] = ()
     state: Any = None
+    is_global = False
 
     def __new__(cls: Any, /, *args: Any, **_: Any) -> Any:
         record = object.__new__(_Placeholder)
@@ -142,22 +162,19 @@ class _Placeholder:
     __setitem__ = add = append = _ignore
 
 
-_VALUE_TYPES = frozenset((("datetime", "date"), ("datetime", "timedelta"), ("decimal", "Decimal")))
-"""Types that are really loaded, as members of enums have such values."""
-
-
 class _InertUnpickler(pickle._Unpickler):  # noqa: SLF001 - the one in C accepts only real classes
     def __init__(self, file: BytesIO) -> None:
         super().__init__(file)
         self.classes: list[_Placeholder] = []
 
     def find_class(self, module: str, name: str) -> Any:
-        if (module, name) in _VALUE_TYPES:
+        if (module, name) in VALUE_TYPES:
             return super().find_class(module, name)
         if name == "_class_setstate":
             return _Placeholder.__setstate__
         record = _Placeholder()
         record.origin = module, name
+        record.is_global = True
         if name not in CLASS_MAKERS:
             return record
 
