@@ -104,9 +104,7 @@ def test_the_field_of_a_signal_is_enforced(serve: Any) -> None:
         assert web.post(f"/a/runs/{id}/signals/rating", json=rating).status_code == status
 
 
-def test_a_deployment_warns_that_python_callers_would_get_a_field(
-    paxos_island: Any, caplog: Any
-) -> None:
+def test_a_deployment_warns_about_required_fields(paxos_island: Any, caplog: Any) -> None:
     paxos_island.actors("dials", Dial)
-    (warning,) = [text for text in caplog.messages if "only the HTTP router reads" in text]
-    assert "Dial.later, Dial.name, Dial.turn" in warning
+    (warning,) = [text for text in caplog.messages if "has a Field as its default" in text]
+    assert "a parameter of name has" in warning

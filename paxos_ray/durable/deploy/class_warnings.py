@@ -14,6 +14,7 @@ from paxos_ray.durable.code.class_survey import Survey, survey_of
 from paxos_ray.durable.code.constant_identity import comparison_warnings
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.early_variables import early_variable_warnings
+from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.late_imports import second_copy_warnings
 from paxos_ray.durable.code.migrations import Given
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
@@ -24,6 +25,7 @@ from paxos_ray.durable.deploy.secret_warnings import argument_secret_warnings, c
 from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
+from paxos_ray.machines.pickling.bytecode import nested_code
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -81,33 +83,37 @@ def warn_of_loops(name: str, cls: type) -> None:
 
 
 def warn_of_fields(name: str, cls: type) -> None:
-    """Warn of the methods that have pydantic's `Field` in place of a default."""
+    """Warn about the methods that could receive pydantic's `Field` itself as an argument."""
+    functions = functions_of(cls)
     methods = [
-        f"{cls.__qualname__}.{method}"
-        for method, function in functions_of(cls).items()
-        if any(map(_is_field, _defaults_of(function)))
+        method
+        for method, defaults in field_defaults_of(functions).items()
+        if not defaults.is_complete or _is_mentioned(method, functions.values())
     ]
     if methods:
         warning = (
-            f"a parameter of {', '.join(methods)} has a Field as its default, which only the HTTP "
-            "router reads. If a Python caller leaves that argument out, the method gets the Field "
-            "itself. Write it as in `high: Annotated[int, Field(le=10)] = 5`"
+            f"a parameter of {', '.join(methods)} has a Field as its default. The method gets the "
+            "Field itself if a call on `self` omits that argument, or if any Python call omits a "
+            "required or positional-only one. Write it as in "
+            "`high: Annotated[int, Field(le=10)] = 5`"
         )
         _log(name, [warning])
 
 
-def _defaults_of(function: Any) -> tuple[Any, ...]:
-    """Nothing for a function under pydantic's `validate_call`, which reads fields itself."""
-    plain = inspect.unwrap(function, stop=lambda each: hasattr(each, "raw_function"))
-    by_name = getattr(plain, "__kwdefaults__", None) or {}
-    return *(getattr(plain, "__defaults__", None) or ()), *by_name.values()
+def warn_of_shutdown_hook(name: str, cls: type) -> None:
+    """Warn if a class relies on the hook that Ray calls before an actor's process exits."""
+    if hasattr(cls, "__ray_shutdown__"):
+        warning = (
+            f"`{cls.__qualname__}.__ray_shutdown__` is never called, because a durable actor has "
+            "no process of its own. Subprocesses and other resources that it would release will "
+            "leak. Release them in the method or step that acquires them"
+        )
+        _log(name, [warning])
 
 
-def _is_field(value: object) -> bool:
-    return any(
-        (each.__module__, each.__name__) == ("pydantic.fields", "FieldInfo")
-        for each in type(value).__mro__
-    )
+def _is_mentioned(name: str, functions: Iterable[Any]) -> bool:
+    codes = (getattr(inspect.unwrap(function), "__code__", None) for function in functions)
+    return any(name in block.co_names for code in codes if code for block in nested_code(code))
 
 
 def _log(name: str, warnings: Iterable[str]) -> None:

@@ -38,6 +38,7 @@ from paxos_ray.durable.deploy.class_warnings import (
     warn_of_class,
     warn_of_dotenv,
     warn_of_fields,
+    warn_of_shutdown_hook,
 )
 from paxos_ray.durable.deploy.code_choice import Described
 from paxos_ray.durable.deploy.environment import (
@@ -213,6 +214,7 @@ class _Deployer:
                 warn_of_class(self._name, wanted.cls, code, of_other_processes, wanted.migrations)
             warn_of_arguments(self._name, wanted.args, wanted.kwargs)
         warn_of_fields(self._name, wanted.cls)
+        warn_of_shutdown_hook(self._name, wanted.cls)
 
     # -- writing to the store -------------------------------------------------------------------
 

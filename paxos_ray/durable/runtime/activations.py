@@ -50,6 +50,7 @@ from paxos_ray.durable.runtime.interfaces import WorkflowRunner
 from paxos_ray.durable.runtime.loaded_run import LoadedRun, check_guard, moving_value
 from paxos_ray.durable.runtime.misuse import encode_raised, for_user
 from paxos_ray.durable.runtime.run_copies import RunCopies
+from paxos_ray.durable.runtime.run_defaults import record_defaults
 from paxos_ray.durable.runtime.run_errors import (
     add_advice,
     cannot_go_on,
@@ -180,6 +181,9 @@ class Activations:
         if prepared.error is not None or is_actor_deleted:
             return prepared
         entry = _retry_entry(turn.payload) if turn.is_retry else self._start_entry(turn.payload)
+        if not turn.is_retry and turn.method in self._runner.code.field_defaults:
+            with moving_value(turn):  # the arguments may be large
+                entry = record_defaults(self._runner, turn.method, entry)
         content = large_values.content_of(entry.payload)
         if content is not None:  # the caller keeps large arguments only until the run has begun
             keeping = Outgoing(self._name_of(turn).keeping(content), 0, len(entry.payload))
@@ -312,6 +316,9 @@ class Activations:
         if loaded.trace is not None:
             arguments = with_header(arguments, loaded.trace.origin)
         start = self._start_entry(arguments)._replace(number=execution.continuations + 1)
+        if loaded.workflow.method in loaded.runner.code.field_defaults:
+            with moving_value(turn):
+                start = record_defaults(loaded.runner, loaded.workflow.method, start)
         signals = []
         for signal in execution.inbox.unread():
             kept = Entry(signal.kind, signal.name, signal.payload, time_ms=signal.time_ms)

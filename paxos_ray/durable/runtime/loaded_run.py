@@ -17,6 +17,7 @@ from paxos_ray.durable.collections.owner import ActorCollections, current_collec
 from paxos_ray.durable.data.invocation import DetachedInvocation
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
+from paxos_ray.durable.runtime.run_defaults import with_defaults
 from paxos_ray.durable.runtime.run_traces import RunTrace
 from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflow_contexts import RunContext
@@ -42,17 +43,19 @@ class _UserWorkflow:
     ) -> None:
         self.warn = warn
         self._class = code
-        self._method = method
+        self.method = method
         self._actor = actor
         self.turn: Turn | None = None
         self.value_bytes = 0
         self.on_read: Callable[[Any], None] | None = None
 
     def call(self, start: Entry) -> Coroutine[Any, Any, Any]:
-        if self._method not in self._class.workflows:
-            raise Misfit(f"{self._class.name} has no workflow {self._method} any more")
+        if self.method not in self._class.workflows:
+            raise Misfit(f"{self._class.name} has no workflow {self.method} any more")
         args, kwargs = self._read(self._class.arguments, start.payload)
-        function = self._class.functions[self._method]
+        if self.method in self._class.field_defaults:
+            kwargs = with_defaults(self._class, self.method, start, args, kwargs, self.warn)
+        function = self._class.functions[self.method]
         try:
             coroutine: Coroutine[Any, Any, Any] = function(self._actor, *args, **kwargs)
         except TypeError as error:

@@ -320,6 +320,8 @@ class Runner:
         if turn.is_cancelled:  # while the actor was loaded
             return Outcome(NO_RESULT)
         try:
+            if method in code.field_defaults and function is not _nothing:
+                kwargs |= code.field_defaults[method].for_call(args, kwargs)
             hook = code.hosting.around
             if hook is None or function is _nothing:
                 result = function(instance.object, *args, **kwargs)

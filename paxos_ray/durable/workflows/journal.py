@@ -121,6 +121,7 @@ class Entry(NamedTuple):
       key stands for a run whose arguments have no such header.
     - `error_type`: the name of the type of the `error`, if the process has a tracer provider.
     - `functions`: names or keys of steps, with the origins that `FunctionCheck` has read.
+    - `defaults`: in a start, the pickled defaults of omitted arguments: see `run_defaults`.
     - `replies`: for the history, the requests that the method answered in response. Each has its
       id, the pickled reply if that is small, and the error of `fail`. Replays use `sent`.
     """
@@ -155,6 +156,7 @@ class Entry(NamedTuple):
     error_type: str = ""
     functions: tuple[tuple[str, tuple[PackedOrigin, ...]], ...] = ()
     replies: tuple[tuple[str, bytes, str], ...] = ()
+    defaults: bytes = b""
 
     def plain(self) -> tuple[object, ...]:
         """The entry's fields as a tuple, without the empty ones at its end from `labels` on."""

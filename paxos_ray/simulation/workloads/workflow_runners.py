@@ -52,6 +52,7 @@ class _Class:
     def __init__(self, generation: int, is_pinned: bool) -> None:
         self.generation = generation
         self.layouts: Mapping[Any, Any] = {}
+        self.field_defaults: Mapping[str, Any] = {}
         self.pinned = self.workflows if is_pinned else ()
         self.functions: Mapping[str, Callable[..., Any]] = {WORKFLOW: SimulatedActor.work}
 
@@ -66,6 +67,9 @@ class _Class:
 
     def mismatch_in(self, payload: bytes) -> str:
         return ""
+
+    def pack_value(self, value: Any) -> bytes:
+        return pickle.dumps(value)
 
     def load_value(self, packed: bytes, version: int) -> Any:
         return pickle.loads(packed)
