@@ -19,11 +19,12 @@ from paxos_ray.core.position import Position
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
+from paxos_ray.machines.actors.schema.cron_rows import pack_times
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, alias_of
 from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, PermitRow
 from paxos_ray.machines.actors.schema.request_rows import OpenRequest, request_id_for
-from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED
+from paxos_ray.machines.actors.schema.rows import AFTER, AT, CRON, HANDLED, SKIPPED
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,
@@ -263,6 +264,25 @@ def schedules(shop: Shop) -> None:
     cron = KEY, 7, CRON, due_ms, 0, "", "", b"30 2 * * *\nEurope/Berlin"
     assert Store(shop).commit(2, timers=[timer, cron])
     assert "cron timers" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
+def missed_times(shop: Shop) -> None:
+    """Set a schedule with `catch_up` and a skipped time, from a host whose clock is a day ahead."""
+    actors(shop)
+    ahead_ms = WALL_MS + 86_400_000
+    timer = KEY, 7, AT, ahead_ms + 50, 0, "nightly", "add", b""
+    cron = KEY, 7, CRON, ahead_ms + 50, ahead_ms, "", "", b"30 2 * * *\nUTC\n3"
+    skipped = KEY, 7, SKIPPED, 0, 0, "", "", pack_times([WALL_MS])
+    assert Store(shop).commit(2, timers=[timer, cron, skipped])
+    assert "timers ahead" in shop.replica._objects.messages.stores[NAME].snapshot()
+
+
+def joins(shop: Shop) -> None:
+    """Let a start with its own id join another run."""
+    store = Store(shop).start()
+    store.change("start_run", KEY, "open", "add", b"", b"", True)
+    joined = store.change("start_run", KEY, "id", "add", b"", bytes(16), False, {"joins": True})
+    assert joined == (0, "open")
 
 
 def limits(shop: Shop) -> None:
@@ -551,6 +571,8 @@ def main() -> None:
         admission,
         old_output,
         schedules,
+        missed_times,
+        joins,
         families,
         retries,
         sweeps,
