@@ -474,6 +474,32 @@ def trips(json: Json = None, increments: int = 300) -> None:
 
 
 @app.command()
+def network(
+    json: Json = None,
+    ms: str = "2,40",
+    only: str = "",
+    seconds: float = 3.0,
+    jitter_ms: int = 0,
+    loss_percent: float = 0.0,
+) -> None:
+    """Latency next to etcd, on links with round trips of `--ms`. `--only` selects the rows whose
+    names contain one of its words, as in `write,first,run`.
+
+    Needs root, and `apt-get install etcd-server iputils-ping vde-switch vde-wirefilter`."""
+    from benchmarks.network.compare import ROWS, Options, measure
+    from tests.cluster.network import NoNamespaces
+
+    console = Console(file=sys.stdout)
+    keys = [key for key in ROWS if any(word in key for word in only.split(","))]
+    options = Options(keys, seconds, jitter_ms, loss_percent)
+    try:
+        _finish(measure(console, list(map(int, ms.split(","))), options), console, json)
+    except NoNamespaces as error:
+        typer.echo(str(error), err=True)
+        raise typer.Exit(1) from None
+
+
+@app.command()
 def slow(json: Json = None, only: str = "") -> None:
     """Writes while one of three replicas is slow, beside etcd. --only chooses the cases whose names
     contain a word, such as leader or disk.

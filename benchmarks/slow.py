@@ -32,6 +32,8 @@ MEASURED_S = 3.0
 _CLIENT_PORT = 2379
 _PEER_PORT = 2380
 
+ETCD_ADDRESSES = [(network.address(machine), _CLIENT_PORT) for machine in MACHINES]
+
 
 class Replica(NamedTuple):
     """The process of a replica, and its machine in the `cluster`."""
@@ -121,20 +123,23 @@ def _island(cluster: Cluster, folder: Path) -> Iterator[Subject]:
     user.call(work.shutdown, NAME)
 
 
+def start_etcd(stack: ExitStack, cluster: Cluster, folder: Path) -> list[Server]:
+    """Start an etcd member on each machine. `stack` stops them."""
+    peers = {host: f"http://{host}:{_PEER_PORT}" for host, _ in ETCD_ADDRESSES}
+    servers = []
+    for machine, host in zip(MACHINES, peers, strict=True):
+        command = etcd.command(host, folder, f"http://{host}:{_CLIENT_PORT}", peers)
+        servers.append(Server(stack, folder, host, [*cluster.network.inside(machine), *command]))
+    return servers
+
+
 @contextmanager
 def _etcd(cluster: Cluster, folder: Path) -> Iterator[Subject]:
     user = cluster.client(HEAD)
-    hosts = [network.address(machine) for machine in MACHINES]
-    peers = {host: f"http://{host}:{_PEER_PORT}" for host in hosts}
+    hosts = [host for host, _ in ETCD_ADDRESSES]
     with ExitStack() as stack:
-        servers = []
-        for machine, host in zip(MACHINES, hosts, strict=True):
-            command = etcd.command(host, folder, f"http://{host}:{_CLIENT_PORT}", peers)
-            servers.append(
-                Server(stack, folder, host, [*cluster.network.inside(machine), *command])
-            )
-        addresses = [(host, _CLIENT_PORT) for host in hosts]
-        leader = wait_for(lambda: user.call(etcd.find_leader, addresses), servers)
+        servers = start_etcd(stack, cluster, folder)
+        leader = wait_for(lambda: user.call(etcd.find_leader, ETCD_ADDRESSES), servers)
         replicas = [
             Replica(cluster, MACHINES[n], servers[n].process.pid) for n in (leader, leader - 1)
         ]

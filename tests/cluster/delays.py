@@ -33,14 +33,24 @@ def check() -> None:
 
 
 @contextmanager
-def delayed(network: Network, machines: Sequence[int], delay_ms: int = 1) -> Iterator[None]:
+def delayed(
+    network: Network,
+    machines: Sequence[int],
+    delay_ms: int = 1,
+    jitter_ms: int = 0,
+    loss_percent: float = 0.0,
+) -> Iterator[None]:
     """A context in which all that these machines send arrives up to `delay_ms` later, and half a
-    millisecond less on average."""
+    millisecond less on average. Each packet's delay varies by up to `jitter_ms` in either
+    direction, and `loss_percent` of the packets are dropped."""
     hub = network.namespace(HUB)
+    # Otherwise the bridge also answers ARP requests for the gateway, and packets bypass the filter.
+    ip("netns", "exec", hub, "sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1")
+    faults = f"-d LR{delay_ms}+{jitter_ms} -l LR{loss_percent}"
     with tempfile.TemporaryDirectory() as directory:
         try:
             for machine in machines:
-                _delay(network, hub, machine, Path(directory), delay_ms)
+                _delay(network, hub, machine, Path(directory), faults)
             yield
         finally:
             network.signal(HUB, signal.SIGKILL)  # nothing else runs there
@@ -55,7 +65,7 @@ def _names(machine: int) -> tuple[str, str, str]:
     return f"slow{machine}", f"near{machine}", f"far{machine}"
 
 
-def _delay(network: Network, hub: str, machine: int, directory: Path, delay_ms: int) -> None:
+def _delay(network: Network, hub: str, machine: int, directory: Path, faults: str) -> None:
     """Put a filter between the machine's link and the hub's address on it."""
     bridge, near, far = _names(machine)
     ip("-n", hub, "link", "add", bridge, "type", "bridge")
@@ -70,7 +80,7 @@ def _delay(network: Network, hub: str, machine: int, directory: Path, delay_ms: 
     ip("-n", network.namespace(machine), "neighbour", "flush", "all")
     socket = directory / str(machine)
     # It only counts whole milliseconds. It ends when its input does.
-    filtering = f"sleep infinity | wirefilter -v {socket}:tap://{far} -d LR{delay_ms}"
+    filtering = f"sleep infinity | wirefilter -v {socket}:tap://{far} {faults}"
     for command in (
         ["vde_switch", "--daemon", "--hub", "--tap", near, "--sock", str(socket)],
         ["setsid", "--fork", "sh", "-c", filtering],

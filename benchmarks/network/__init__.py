@@ -1,0 +1,1 @@
+"""Latency in round trips on a network with delays, next to etcd."""
