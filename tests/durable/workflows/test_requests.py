@@ -167,7 +167,9 @@ def test_a_waiting_caller_gets_an_error_when_the_run_ends(island, carts, run, en
             carts.erase("ann")
         else:
             run.cancel(force=ending == "force")
-        with pytest.raises(paxos_ray.PaxosError, match=r"before it replied|was erased"):
+        with pytest.raises(
+            paxos_ray.PaxosError, match="erased" if ending == "erase" else "cancelled"
+        ):
             asked.result(SOON_S)
     assert b"open requests" not in snapshot_of(island)
 
@@ -338,9 +340,9 @@ def test_ask_needs_the_feature_level(run, monkeypatch):
 
 @slow
 def test_requests_cannot_flood_a_queued_run(island):
-    cart = island.actors("carts", Cart, max_waiting=400)["ann"]
+    cart = island.actors("carts", Cart, max_waiting=8)["ann"]
     reaches(cart.shop.start(), "waiting")
     queued = cart.shop.start()
     with pytest.raises(paxos_ray.TooManyMessages, match="queued or paused"):  # noqa: PT012
-        for size in range(400):
+        for size in range(9):
             send(queued, size)

@@ -6,7 +6,7 @@ from typing import Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.methods.start_methods import LARGE_VALUE
-from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
+from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE, RESULT_ERASED
 from paxos_ray.machines.actors.schema.request_rows import NO_REPLY, OpenRequest
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
@@ -70,13 +70,12 @@ class RequestMethods(StoreBase):
                     "the request was not sent: its idempotency key was used with another name or "
                     "value. Give each request its own key"
                 )
-            requests.add(context, earlier._replace(ttl_ms=max(earlier.ttl_ms, new.ttl_ms)))
             return NO_REPLY
         if run.state in ENDED:
             raise WrongRunState(f"the request was not sent: the run {id!r} has ended ({run.state})")
         requests.check_capacity()
         self._notify_run(context, key, id, SIGNAL_RUN, payload, is_committed=False)
-        requests.add(context, new)
+        requests.add(new)
         if large_value is not None:
             self._keep_value(context, (key, id), *large_value)
         return NO_REPLY
@@ -90,7 +89,7 @@ class RequestMethods(StoreBase):
         if isinstance(stored, tuple):
             digest, reply = stored
             if digest == RESULT_ERASED:
-                raise ActorErased(f"the request has no reply: the actor of run {id!r} was erased")
+                raise _erased(id)
             if reply != NO_REPLY:
                 return bytes(reply)
         run = self._runs.get(key, id)
@@ -104,6 +103,10 @@ class RequestMethods(StoreBase):
         return self._for_programs(run, b"")
 
 
+def _erased(id: str) -> ActorErased:
+    return ActorErased(f"the request has no reply: the actor of run {id!r} was erased")
+
+
 def _unanswered(id: str, run: RunRecord | None, has_key: bool) -> MachineError:
     """The error for a request that is neither open nor has a stored reply."""
     # Without the key, nothing records whether there was a reply.
@@ -111,5 +114,7 @@ def _unanswered(id: str, run: RunRecord | None, has_key: bool) -> MachineError:
     if run is not None and run.state == COMPLETED:
         return WrongRunState(f"the run {id!r} completed before it replied{doubt}")
     if run is not None and run.state == CANCELLED:
+        if run.note == ERASED_NOTE:
+            return _erased(id)
         return WrongRunState(f"the run {id!r} was cancelled before it replied{doubt}")
-    return UnknownRun(f"the run {id!r} ended and was removed before it replied{doubt}")
+    return UnknownRun(f"the run {id!r} was deleted, expired or was erased before it replied{doubt}")

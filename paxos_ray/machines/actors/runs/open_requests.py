@@ -64,10 +64,9 @@ class OpenRequests:
                 "fail for each request"
             )
 
-    def add(self, context: Context, request: OpenRequest) -> None:
+    def add(self, request: OpenRequest) -> None:
         """Record a request whose key the island is about to store."""
         self._tables.open_requests.put((self._run.number, tag_of(request.idempotency_key)), request)
-        self._store_alias(context, request.idempotency_key, context.stamp + request.ttl_ms)
 
     def answer(self, context: Context, replies: Iterable[Fields]) -> None:
         """Store and announce plain `ReplyRow`s. Only the first reply to a request counts."""
