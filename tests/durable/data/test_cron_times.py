@@ -159,7 +159,7 @@ def test_a_wrong_zone_is_refused(zone):
 
 
 def test_a_zone_can_be_an_object():
-    assert Cron.of(" 0  2 * * *\n", ZoneInfo(BERLIN)) == ("0 2 * * *", BERLIN)
+    assert Cron.of(" 0  2 * * *\n", ZoneInfo(BERLIN)) == Cron("0 2 * * *", BERLIN)
     assert Cron.of("0 2 * * *", UTC).zone == "UTC"
 
 
