@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.methods.start_methods import LARGE_VALUE
+from paxos_ray.machines.actors.methods.base import LARGE_VALUE, StoreBase
 from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE, RESULT_ERASED
 from paxos_ray.machines.actors.schema.request_rows import NO_REPLY, OpenRequest
 from paxos_ray.machines.actors.schema.run_rows import (

@@ -11,8 +11,9 @@ Each option is a named field of `start_run`, with one private method that does i
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
+from paxos_ray.machines.actors.methods.base import LARGE_VALUE
 from paxos_ray.machines.actors.methods.kinship import Kinship
 from paxos_ray.machines.actors.schema.answers import NEW_ACTOR, NewActorEvent, new_actors_of
 from paxos_ray.machines.actors.schema.attribute_rows import (
@@ -52,18 +53,9 @@ from paxos_ray.machines.standard.method_spec import change, fields_since, since
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
     FLAG,
-    PLAIN,
     TEXT,
-    ArgumentKind,
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
-
-LARGE_VALUE: Final = ArgumentKind(
-    "a digest and a reference",
-    lambda value: (
-        type(value) is tuple and len(value) == 2 and TEXT.fits(value[0]) and PLAIN.fits(value[1])
-    ),
-)
 
 
 class StartMethods(Kinship):
