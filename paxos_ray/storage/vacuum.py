@@ -30,6 +30,8 @@ def vacuum(db: apsw.Connection, path: Path, max_bytes: int) -> str | None:
     db.execute(f"PRAGMA temp_store = {'MEMORY' if size <= _MAX_IN_MEMORY_BYTES else 'FILE'}")
     try:
         db.execute("VACUUM")
+    except apsw.InterruptError:
+        return "rebuilding it was cancelled"
     except apsw.Error as error:
         if getattr(error, "extendedresult", None) in _NO_SPACE_CODES:
             return no_space

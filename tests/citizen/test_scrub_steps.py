@@ -76,6 +76,19 @@ def test_a_citizen_that_dropped_its_state_keeps_the_incoming_copy(voter, monkeyp
     assert draft.exists()
 
 
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_rebuild_keeps_the_state(voter, monkeypatch, is_cancelled):
+    monkeypatch.setattr("paxos_ray.storage.state_file._CANCEL_CHECK_STEPS", 500)
+    voter.convert()
+    scrub = new_scrub(voter)
+    digest = voter.digest()
+    problem = scrub.rebuild_state_file(1 << 30, lambda: is_cancelled)
+    assert problem == ("rebuilding it was cancelled" if is_cancelled else None)
+    restarted = voter.restart_from(voter.copy_files())  # killed before the WAL is truncated
+    restarted.state.state_file.file.check_structure()
+    assert restarted.digest() == voter.digest() == digest
+
+
 def test_pages_of_an_old_state_file_are_not_sent(voter):
     voter.convert()
     assert voter.state.state_file.read_pages(PageRequest()) is not None

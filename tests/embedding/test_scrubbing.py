@@ -50,6 +50,11 @@ island = paxos_ray.embed("shop", storage=sys.argv[1], limits=limits)
 ERASE = """
 island.actors("customers", Collector).erase("ann")
 """
+READ_BOB = """
+import sys, paxos_ray
+island = paxos_ray.embed("shop", storage=sys.argv[1])
+assert island.actors("customers")["bob"].where() == "Oak Street 1"
+"""
 DISPLACE_HISTORY = """
 for _ in range(3):
     island.map("filler").put("key", bytes(60_000))
@@ -141,6 +146,7 @@ def test_data_erased_by_0_15_is_scrubbed(embed, folder, monkeypatch, later):
 def test_a_command_rebuilds_large_files_of_0_15(embed, folder, monkeypatch):
     run(PROGRAM, folder, "0.15.0")
     monkeypatch.setattr(scrubber, "WHILE_RUNNING", scrubber.RebuildLimits(0, 0))
+    monkeypatch.setattr(scrubber, "WHILE_STOPPING", scrubber.RebuildLimits(0, 0))
     monkeypatch.setattr(health, "MAX_SCRUB_S", 0.0)
     island = embed()
     island.actors("customers").erase("ann")
@@ -155,13 +161,11 @@ def test_a_command_rebuilds_large_files_of_0_15(embed, folder, monkeypatch):
     check_survivors(embed())
 
 
-def test_a_command_scrubs_a_stopped_folder(embed, folder):
-    island = embed()
-    fill_everything(island)
-    island.shutdown()
+def test_a_command_scrubs_a_stopped_folder_that_0_15_still_opens(folder):
+    run(PROGRAM, folder, "0.15.0")
     erase_offline(folder)
     assert places_by_file(folder) == {}
-    check_survivors(embed())
+    run(READ_BOB, folder, "0.15.0")
 
 
 def test_entries_stay_until_they_are_archived(embed, folder, tmp_path, monkeypatch, caplog):

@@ -89,11 +89,11 @@ class FileScrub:
             if not self._in_file_thread(partial(file.purge_up_to, self._last_removal)):
                 return
 
-    def rebuild_state_file(self, max_bytes: int) -> str | None:
+    def rebuild_state_file(self, max_bytes: int, is_cancelled: Callable[[], bool]) -> str | None:
         """Rebuild the state file, if there is one. Returns the reason if that is not possible."""
         if not self._is_in_file():
             return None
-        return self._in_file_thread(partial(self._state_file.rebuild, max_bytes))
+        return self._in_file_thread(partial(self._state_file.rebuild, max_bytes, is_cancelled))
 
     def truncate_wals(self) -> None:
         """Empty the write-ahead logs. The spare files are hard links to them."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from sys import maxsize
 from typing import NamedTuple
@@ -47,6 +48,7 @@ class RebuildLimits(NamedTuple):
 
 
 WHILE_RUNNING = RebuildLimits(citizen_file=32 << 20, state_file=512 << 20)
+WHILE_STOPPING = RebuildLimits(citizen_file=32 << 20, state_file=64 << 20)
 _OFFLINE = RebuildLimits(citizen_file=maxsize, state_file=maxsize)
 
 
@@ -158,13 +160,15 @@ class Scrubber:
                 self._check_no_archive()
             scrub = self._begin(target)
             self._clear(scrub, target, is_stopping=True)
-            problem = self._rebuild(scrub, _OFFLINE if is_offline else WHILE_RUNNING)
+            problem = self._rebuild(scrub, _OFFLINE if is_offline else WHILE_STOPPING)
+            if problem is not None and target.is_presumed:
+                return  # a program that runs for longer rebuilds larger files
             if not has_clients:  # otherwise their replies are stored, and the next start repeats it
                 self._values.delete_unreferenced()
                 self._complete(scrub, target, problem)
         except (Blocked, PaxosError, OSError) as error:
             self._problem = str(error)
-        if self._problem is not None:
+        if self._problem is not None and not target.is_presumed:
             log.warning(
                 "%s may still contain erased data: %s. The island's next start resumes the scrub",
                 self._path.parent,
@@ -209,7 +213,9 @@ class Scrubber:
                 if self._cleared < target.erased:
                     self._clear(scrub, target, is_stopping=False)
                     self._values.store.lacking(self._values.referenced())  # deletes unused ones
-                self._complete(scrub, target, self._rebuild(scrub, WHILE_RUNNING))
+                problem = self._rebuild(scrub, WHILE_RUNNING, self._stopped.is_set)
+                if problem is None or not self._stopped.is_set():
+                    self._complete(scrub, target, problem)
                 return
             except (Blocked, PaxosError, OSError) as error:
                 self._problem = str(error)
@@ -237,7 +243,9 @@ class Scrubber:
             self._cleared = target.erased
             self._problem = None
 
-    def _rebuild(self, scrub: FileScrub, limits: RebuildLimits) -> str | None:
+    def _rebuild(
+        self, scrub: FileScrub, limits: RebuildLimits, is_cancelled: Callable[[], bool] = bool
+    ) -> str | None:
         """Rebuild the files that an earlier release wrote. Returns the reason if one is left."""
         record = self._record
         citizen_problem = None
@@ -245,7 +253,7 @@ class Scrubber:
         if record.is_citizen_file_old:
             citizen_problem = self._persistence.disk.rebuild(limits.citizen_file)
         if record.is_state_file_old:
-            state_problem = scrub.rebuild_state_file(limits.state_file)
+            state_problem = scrub.rebuild_state_file(limits.state_file, is_cancelled)
         if record.is_citizen_file_old or record.is_state_file_old:
             scrub.truncate_wals()
         with self._state.lock:
