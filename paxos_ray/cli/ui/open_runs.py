@@ -71,9 +71,15 @@ def _card(
 
 def _latest_rows(viewer: Viewer, groups: Sequence[ActorsStatus], state: str) -> list[list[Cell]]:
     names = [group.name for group in groups if state in group.runs]
-    pages = {name: viewer.runs(name, RunFilter((state,)), 0, _ROWS_PER_STATE) for name in names}
-    found = [(name, run) for name, page in pages.items() for run in page.runs]
-    found.sort(key=lambda each: each[1].created, reverse=True)
+    if state == "failed":
+        found = [
+            (name, run) for name in names for run in viewer.latest_failures(name, _ROWS_PER_STATE)
+        ]
+        found.sort(key=lambda each: each[1].changed, reverse=True)
+    else:
+        pages = {name: viewer.runs(name, RunFilter((state,)), 0, _ROWS_PER_STATE) for name in names}
+        found = [(name, run) for name, page in pages.items() for run in page.runs]
+        found.sort(key=lambda each: each[1].created, reverse=True)
     return [
         [
             run_link(name, run.key, run.id),

@@ -30,9 +30,10 @@ async def describe_occupying_run(waiter: Waiter, actor: ActorName, timeout_s: fl
     query = query_of(actor.group, Store.find_runs, wanted.plain(), maxsize, 1, False)
     try:
         response = await waiter.read(query, 0)
-        records, *_ = Found._make(await waiter.result(response, MAX_LOOKUP_S)).runs
+        found = await waiter.result(response, MAX_LOOKUP_S)
     except PaxosError:
         return ""
+    records, *_ = Found._make(found).runs
     if not records:
         return ""
     run = RunRecord._make(records[0])

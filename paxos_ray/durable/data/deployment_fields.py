@@ -76,6 +76,9 @@ class Description(_Named):
     earlier keeps this field when it deploys other code."""
     source: NotRequired[dict[str, Fields] | None]
     """The `SourceRecord` of code that is deployed from source, likewise: see `source_of`."""
+    unshared_models: NotRequired[dict[str, list[str]]]
+    """The source modules with database models that are not shared, under the fingerprint of their
+    code; from release 0.16 on."""
     on_failure: NotRequired[dict[str, dict[str, str]]]
     """The handler of each workflow that has one, under the fingerprint of their code. The field
     stays when code without handlers is deployed."""
@@ -93,9 +96,6 @@ class Code(Description):
     names: list[Key]  # of the classes in `code`, in full; their pickles only have the last part
     arguments: bytes
     python: str
-    unshared_models: NotRequired[dict[str, list[str]]]
-    """The source modules with database models that are not shared, under the fingerprint of their
-    code; from release 0.16 on."""
     ray_actors: NotRequired[list[bytes]]
     """The ids of the Ray actors whose handles the pickles have; missing before release 0.8. They
     are not in the fingerprint, or an old program with a new handle would seem to be new code."""
