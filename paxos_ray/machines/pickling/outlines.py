@@ -150,7 +150,7 @@ def _bases_of(cls: type) -> tuple[Key, ...]:
 
 
 def _make_class(outline: _Outline) -> type:
-    layout = Layout(*outline.layout)
+    layout = Layout(*outline.layout).without_digests()  # a digest is not the member's value
     name = outline.key[1].rpartition(".")[2]
     if layout.form == "NamedTuple":
         return namedtuple(name, layout.fields, rename=True)
