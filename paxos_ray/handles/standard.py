@@ -315,7 +315,7 @@ class _TypedCall(StandardCall[P, R]):
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         args = self._machine_method.in_order(args, kwargs)
         method, plain, self._decode = self._machine_method.encode(self._value_type, args)
-        call = StandardCall(self._client, self._object, method)
+        call: StandardCall[..., Any] = StandardCall(self._client, self._object, method)
         operation, level = call._operation(plain, {})  # noqa: SLF001
         if method.wire_name in COMPARISONS and not in_replicated_method():
             comparison = Comparison(self._client, operation, self._value_type, self._decode)

@@ -78,8 +78,8 @@ def router(
     some hide a 422 from all dependencies.
 
     All arguments come from the body, so a parameter with FastAPI's `Depends` or `Header` gets a
-    warning, and an argument in the URL gets 422. `count: int = Field(1, le=99)` works, but a
-    deployment warns of it: a Python caller that leaves out `count` would pass the `Field` itself.
+    warning, and an argument in the URL gets 422. `count: int = Field(1, le=99)` works, and a
+    Python caller that omits `count` gets the same default.
     As in FastAPI, send a `Decimal` as a string, and expect `null` for NaN and infinity. A body can
     be 64 levels deep, and a path must be UTF-8.
 

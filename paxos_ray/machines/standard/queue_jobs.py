@@ -220,7 +220,7 @@ class Jobs(Items[V]):
     @query(most=maybe(POSITIVE))
     def dead(self, most: int | None = None) -> list[tuple[int, V, int, int, Any]]:
         """`(id, value, priority, attempts, reason)` of the first `most` dead items, in the order of
-        dying."""
+        dying. `Limits.answer_bytes` does not apply, so pass `most` if there may be many."""
         return [(id, *item) for id, item in first(self._dead.items(), most)]
 
     # -- the whole queue ----------------------------------------------------------------------
