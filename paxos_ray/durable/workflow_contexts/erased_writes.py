@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
 from paxos_ray.machines.actors.starts import is_start, unwrapped
 from paxos_ray.machines.operations import REGISTRY, Operation, kind_in_name, unqualified
@@ -21,10 +22,10 @@ _CLEANUP_METHODS: Final = frozenset(
     )
 )
 _STORING_ACTOR_METHODS: Final = (
-    "actors.post",
-    "actors.deliver",
-    "actors.keep_value",
-    "actors.ask_run",
+    wire_name(Store.post),
+    wire_name(Store.deliver),
+    wire_name(Store.keep_value),
+    wire_name(Store.ask_run),
 )
 
 
