@@ -19,7 +19,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
 from sys import maxsize
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
@@ -29,7 +29,6 @@ from paxos_ray.durable.calling.context_base import current_parent
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.method_options import checked_id
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, awaiting, finish
-from paxos_ray.durable.workflows.asking import Asking
 from paxos_ray.durable.workflows.journal import KEEP, OutputRow
 from paxos_ray.durable.workflows.relatives import Family, Relative
 from paxos_ray.durable.workflows.reports import (
@@ -47,6 +46,9 @@ from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.schema.run_rows import OutputPage
 from paxos_ray.machines.pickling.changed_classes import unpack_result
 from paxos_ray.machines.values.checks import Duration, integer
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.workflows.asking import Asking
 
 R = TypeVar("R")
 
@@ -505,6 +507,8 @@ class Run(Identified, Generic[R]):
         return RunRequests(awaiting(self._client), name, self, self._owner)
 
     def _asking(self, waiter: Waiter, name: str, timeout_s: Duration | None) -> Asking:
+        from paxos_ray.durable.workflows.asking import Asking  # most programs never ask
+
         return Asking(waiter, RunName(self.group, self._actor, self.id), self, name, timeout_s)
 
     def _end_wait(self, timeout_s: Duration | None) -> EndWait:
