@@ -17,10 +17,10 @@ from paxos_ray.serving.event_feed import EventFeed
 from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.storage.file import file_name
 from paxos_ray.wire.reports import Identity, LineAddress
-from paxos_ray.wire.settings import Settings, TargetSize, absence_bytes
+from paxos_ray.wire.settings import PULSE_BYTES, Settings, TargetSize, absence_bytes
 from paxos_ray.wire.signing import Credentials
 
-_BATCH_BYTES = 1 << 18  # of entries in one pulse: applying this many small calls takes 0.1 s
+_CATCH_UP_BYTES = 1 << 20  # less than `PULSE_BYTES`, because no relay limits the number of calls
 _NEWCOMER_TIMEOUT_MS = 60_000  # enough for a restart, after which its copy goes on
 _ACCLIMATION_MS = 365 * 86_400_000  # a copy may take any time; `Joining` notices if it fails
 
@@ -81,8 +81,8 @@ class CitizenState:
             ping=settings.ping_ms,
             timeout=settings.timeout_ms,
             acclimation=_ACCLIMATION_MS,
-            batch_bytes=_BATCH_BYTES,
-            catch_up_bytes=_BATCH_BYTES,
+            batch_bytes=PULSE_BYTES,
+            catch_up_bytes=_CATCH_UP_BYTES,
             queue_bytes=limits.queue_bytes,
             log_bytes=limits.log_bytes,
             max_stretch=MAX_STRETCH,

@@ -26,6 +26,9 @@ DEFAULT_CPUS = 0.1
 have as many, which keeps the island off a head without CPUs. But they are not reserved: on a full
 cluster, a queued task would take those of a dead process, and its successor would wait."""
 
+PULSE_BYTES = 3 << 20
+"""The most bytes of new entries in a pulse. A message of `STRETCH_BYTES` would delay failover."""
+
 SWEEP_INTERVAL_S = 1.0
 """How often the coordinator and its deputy do their periodic work."""
 
@@ -111,8 +114,9 @@ class Limits:
     after five failed attempts, not counting those after which the copy of the file goes on.
 
     Some limits are fixed. A client sends up to 1 MiB in one message, and has up to 8 unanswered
-    messages. A pulse carries up to 256 KiB of new entries and as much again for citizens that are
-    behind, or one larger entry. A citizen that hangs is sent one request a second."""
+    messages, or 64 smaller ones on a slow network. A pulse carries about 256 KiB of small calls or
+    up to 3 MiB of large ones, plus 1 MiB for citizens that are behind, or one larger entry. A
+    citizen that hangs is sent one request a second."""
 
     client_bytes: int = 32 << 20
     coordinator_bytes: int = 64 << 20

@@ -10,18 +10,23 @@ from typing import Any
 
 from ray.exceptions import ActorUnavailableError
 
+from paxos_ray.coordinator.relaying.write_cost import count_values
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal
 from paxos_ray.wire.errors import RELAY_RESTARTING, NoQuorum, NotAdmitted, Overloaded, TimedOut
 from paxos_ray.wire.fields import BASELINE_VERSION
 from paxos_ray.wire.messages import CallResult, RelayedCall
-from paxos_ray.wire.settings import Limits
+from paxos_ray.wire.settings import PULSE_BYTES, Limits
 
 CALLS_PER_ROUND = 256
 BYTES_PER_ROUND = 1 << 18
-"""The limits of one round of the leader, beyond a single larger call: one of its pulses writes
-no more."""
+"""The usual limits of one round of the leader; the last call may exceed the bytes. Applying this
+many bytes of small calls takes 0.1 s."""
+
+EXTRA_VALUES_PER_ROUND = 5_000
+"""Beyond `BYTES_PER_ROUND`, a round takes writes with this many values in total (about 1,000
+calls), up to `PULSE_BYTES`. See `write_cost`."""
 
 CALL_BYTES = 1_024
 """Memory for a call beside its contents: its future, and Ray's part of it."""
@@ -106,6 +111,8 @@ class LeaderQueue:
         self.pause_reason = ""
         """Why no writes are given to the leader; "" if they are."""
         self._room = 0  # bytes of entries for which this round has room
+        self._extra_bytes = 0  # how far cheap writes may overdraw `_room`
+        self._extra_values = 0  # how many more values those writes may contain
         self.weight = 0  # memory for calls of clients, in bytes
         self.refused = 0  # calls of clients that were refused, so far
         self.asked_at = self._loop.time()  # when a client called last
@@ -161,12 +168,17 @@ class LeaderQueue:
         """Whether a write has no result."""
         return bool(self._writes) or any(c.kind == messages.WRITE for c in self._open.values())
 
-    def take(self, leader: str, version: int = BASELINE_VERSION) -> bytes | None:
+    def take(
+        self, leader: str, version: int = BASELINE_VERSION, capacity_bytes: int = 0
+    ) -> bytes | None:
         """Take the waiting calls for this round of `leader`, sealed in `version` of messages. None
-        if there are none."""
+        if there are none. `capacity_bytes` is the largest pulse that the network allows."""
         now = self._loop.time()
         calls: list[RelayedCall] = []
         self._room = 1 if self.full else BYTES_PER_ROUND
+        self._extra_bytes = min(capacity_bytes, PULSE_BYTES) - BYTES_PER_ROUND
+        # A leader with a backlog gets nothing extra. Before 0.16, its pulses could not carry it.
+        self._extra_values = 0 if self.full or self._open else EXTRA_VALUES_PER_ROUND
         while len(calls) < CALLS_PER_ROUND and (call := self._next(now)) is not None:
             if call.future.done():
                 self.weight -= call.weight
@@ -179,13 +191,24 @@ class LeaderQueue:
     def _next(self, now: float) -> QueuedCall | None:
         """Remove and return the oldest call that can be given now."""
         writes, others = self._writes, self._others
-        may_write = writes and not self.pause_reason and now >= self._full_until and self._room > 0
+        may_write = writes and not self.pause_reason and now >= self._full_until
         if others and not (may_write and writes[0].number < others[0].number):
             return others.popleft()
         if not may_write:
             return None
+        if self._room <= 0:
+            self._charge_extra(writes[0])
+            if self._extra_values <= 0:
+                return others.popleft() if others else None
         self._room -= writes[0].weight
         return writes.popleft()
+
+    def _charge_extra(self, write: QueuedCall) -> None:
+        """Deduct a write from `_extra_values`. None are left if it does not fit into the round."""
+        if write.weight > self._room + self._extra_bytes:
+            self._extra_values = 0
+        elif self._extra_values > 0:
+            self._extra_values -= count_values(write.payload, self._extra_values)
 
     def resend(self, age_s: float = 0.0) -> None:
         """Give all calls that the leader has to the leader again, before newer ones. With `age_s`,

@@ -31,6 +31,7 @@ from paxos_ray.coordinator.relaying.leader_queue import FULL_RETRY_DELAY_S, Lead
 from paxos_ray.coordinator.relaying.lines import keep_line
 from paxos_ray.coordinator.relaying.members import LOST, Member, stop
 from paxos_ray.coordinator.relaying.narrator import Narrator
+from paxos_ray.coordinator.relaying.pulse_times import MIN_ANNOUNCE_DELAY_S, PulseTimes
 from paxos_ray.coordinator.relaying.quorum import GRACE_S, RESTART_GRACE_S, Quorum, lack_of_room
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
 from paxos_ray.coordinator.relaying.state_transfer import StateTransfer
@@ -49,8 +50,6 @@ from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 log = logging.getLogger("paxos_ray")
 
-BUSY_S = 0.05  # after a call of a client, more calls are expected for this time
-ANNOUNCE_DELAY_S = 0.008  # before a commit is announced: the next write announces it, too
 REPLICATION_DELAY_S = 0.06  # between pulses of citizens that replicate the log to others
 FEW_RECIPIENTS = 5  # with more recipients that delay is longer,
 MAX_DELAY_FACTOR = 4  # at most by this factor
@@ -94,12 +93,14 @@ class Router:
         self.known = 0  # number of the latest government
         self.level = FIRST  # a lower bound of the island's feature level
         self.queue = LeaderQueue(settings.limits.coordinator_bytes)
+        self.pulse_times = PulseTimes(settings.ping_ms / 1000)
         self.events = EventLog(island, settings, self.members)
         self.narrator = Narrator(self.events, settings, self.queue)
         self.scheduler = TurnScheduler(self._on_turn_due)
         self.schedule = self.scheduler.schedule
         self._outgoing_leader: Member | None = None  # it has yet to tell its successor
         self._loop = asyncio.get_running_loop()
+        self.clock = self._loop.time
         self._ready = True  # whether the leader may be called
         self._recipients: dict[str, tuple[str, ...]] = {}  # expected recipients, by sender
         self._sole_relay = SoleRelayDetector(settings.timeout_ms / 1000)
@@ -161,7 +162,7 @@ class Router:
     @property
     def busy(self) -> bool:
         """Whether a client has called lately."""
-        return self._loop.time() - self.queue.asked_at < BUSY_S
+        return self._loop.time() - self.queue.asked_at < self.pulse_times.busy_s
 
     def _on_leader_lost(self) -> None:
         """Hold all calls back for a moment: the leader does not answer, or no longer leads."""
@@ -188,7 +189,10 @@ class Router:
         if leader.busy:
             leader.turn_pending = True
             return
-        calls = self.queue.take(leader.id, leader.citizen.version) if self._ready else None
+        calls = None
+        if self._ready:
+            capacity_bytes = self.pulse_times.capacity_bytes
+            calls = self.queue.take(leader.id, leader.citizen.version, capacity_bytes)
         if calls is not None:
             self.citizens.patience.expect(len(calls), self._loop.time())
         self._start_round(leader, calls)
@@ -354,7 +358,9 @@ class Router:
         elif turn.urgent:
             self.schedule(member, delay_s)
         elif member is self.leader:
-            self.schedule(member, max(delay_s, ANNOUNCE_DELAY_S) if self.busy else delay_s)
+            # Only a pulse that is due now can be an announcement. Timers must not wait that long.
+            wait_s = MIN_ANNOUNCE_DELAY_S if delay_s else self.pulse_times.announce_delay_s
+            self.schedule(member, max(delay_s, wait_s) if self.busy else delay_s)
         else:
             self.schedule(member, max(delay_s, self._replication_delay_s(member)))
         return turn
@@ -539,7 +545,17 @@ class _Round:
     """One round of a citizen. It ends when the citizen has no more pulses, or a call to it has no
     result; then `ended` is called, with whether it has answered."""
 
-    __slots__ = ("_ended", "_key", "_member", "_missing", "_replies", "_router", "_top")
+    __slots__ = (
+        "_ended",
+        "_key",
+        "_member",
+        "_missing",
+        "_replies",
+        "_router",
+        "_sent_at",
+        "_size",
+        "_top",
+    )
 
     def __init__(self, router: Router, member: Member, ended: Callable[[bool], None]) -> None:
         self._router = router
@@ -549,6 +565,8 @@ class _Round:
         self._top: Position | None = None
         self._replies: dict[str, bytes | None] = {}  # to the present pulse, by recipient
         self._missing = 0  # the number of replies that are missing
+        self._sent_at = 0.0
+        self._size = 0  # of the current pulse, in bytes per recipient
 
     def call(self, method: str, *arguments: Any) -> None:
         """Call a method of the citizen that returns a `TurnResult`, and continue with that."""
@@ -574,7 +592,9 @@ class _Round:
         self._key, self._top = bundle.key, top
         self._replies = {}
         self._missing = len(envelopes)
+        self._sent_at = self._router.clock()
         for id, request in envelopes:
+            self._size = len(request)
             self._router.citizens.deliver(id, request, partial(self._on_reply, id))
         if not envelopes:
             self._return_replies()
@@ -589,4 +609,6 @@ class _Round:
         """Give the citizen the replies."""
         router = self._router
         self.call("sent", router.owner, self._key, router.known, self._replies)
+        if self._member is router.leader and self._replies and all(self._replies.values()):
+            router.pulse_times.note(router.clock() - self._sent_at, self._size)
         router.on_replicated(self._replies, self._top)

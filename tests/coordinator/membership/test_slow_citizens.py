@@ -223,7 +223,7 @@ def test_a_slow_citizen_in_the_minority_does_not_fill_the_log(play, monkeypatch)
         states = [actor.citizen.state for actor in scene.cluster.actors.values()]
         assert len({state.applied_log.replica.applied for state in states}) == 1
 
-    monkeypatch.setattr("paxos_ray.citizen.state._BATCH_BYTES", 1)
+    monkeypatch.setattr("paxos_ray.citizen.state._CATCH_UP_BYTES", 1)
     play(script, limits=Limits(log_bytes=150_000))
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import Overloaded, TimedOut
+from paxos_ray import Overloaded, Position, TimedOut
 from paxos_ray.coordinator.relaying.leader_queue import (
     BYTES_PER_ROUND,
     CALL_BYTES,
@@ -15,6 +15,7 @@ from paxos_ray.coordinator.relaying.leader_queue import (
     FULL_RETRY_DELAY_S,
     LeaderQueue,
 )
+from paxos_ray.machines import encode_batch
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.messages import (
@@ -224,3 +225,17 @@ async def test_a_refused_read_has_an_error_that_reaches_the_client(queue: Leader
     queue.take("a")
     queue.take_results([CallResult(1, REFUSED, "why")], "a")
     assert isinstance(read.exception(), Malformed)
+
+
+@within_a_loop
+async def test_only_cheap_writes_on_a_fast_network_make_a_round_larger(queue: LeaderQueue) -> None:
+    def taken(queue: LeaderQueue, argument: object, capacity_bytes: int = 10**9) -> int:
+        body = encode_batch(Position(1, 1), 1, 0, [("object", "method", (argument,))])
+        for _ in range(40):
+            add(queue, WRITE, body)
+        return len(unseal(queue.take("a", capacity_bytes=capacity_bytes)))
+
+    assert taken(queue, bytes(100_000)) == 31
+    assert taken(queue, bytes(100_000)) == 3, "the leader has a backlog"
+    assert taken(LeaderQueue(), bytes(100_000), capacity_bytes=1_000_000) == 9
+    assert taken(LeaderQueue(), {"calls": [0] * 50_000}) == 3
