@@ -24,7 +24,7 @@ from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import home, home_client
-from paxos_ray.client.interfaces import Caller, Link, ProcessEnded
+from paxos_ray.client.interfaces import DISTANT_S, Caller, Link, ProcessEnded
 from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.level_gate import LevelGate
 from paxos_ray.client.reads.read_batches import Consistency
@@ -481,10 +481,18 @@ class Client:
                 self.close(ended)
                 return
             self._retries.retry_overdue()
+            self._adapt_to_network()
             self._end_with_task()
         except Exception:  # without the next round, calls would hang
             log.exception("island %s: the client continues after an error", self.island)
         self._dispatch()
+
+    def _adapt_to_network(self) -> None:
+        is_distant = self.link.round_trip_s >= DISTANT_S
+        self._calls.is_distant = is_distant
+        # On a slow network, followers learn of a commit several round trips after the leader.
+        self.replica_reads.is_distant = is_distant
+        self.events.prefers_leader |= is_distant
 
     def _send(self, call: LeaderCall) -> None:
         relay = self.link.relay

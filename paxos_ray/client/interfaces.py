@@ -207,6 +207,11 @@ class ArgumentFailed(Exception):
         self.error = error
 
 
+DISTANT_S = 0.004
+"""From this network round-trip time on, a client keeps many calls in flight. Response times are
+not used: they also grow under overload, which smaller batches would make worse."""
+
+
 class Link(Protocol):
     """A client's connection to its island. Processes are objects whose methods are called with
     `process.method.remote(…)`, which returns a `RemoteCall`; and in an event loop with
@@ -217,6 +222,9 @@ class Link(Protocol):
 
     known: Event
     """Set once `coordinator` is known to belong to this client's island."""
+
+    round_trip_s: float = 0.0
+    """The network round-trip time to `relay`, as of the last `fail_over`; 0 without a line."""
 
     @property
     def references(self) -> References:

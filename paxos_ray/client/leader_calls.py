@@ -8,12 +8,19 @@ in simulated time.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
-from paxos_ray.client.session import BATCH, PIPELINE_AT, ClientSession, WriteBatch, deliver_all
+from paxos_ray.client.session import (
+    BATCH,
+    DISTANT_WINDOW,
+    PIPELINE_AT,
+    ClientSession,
+    WriteBatch,
+    deliver_all,
+)
 from paxos_ray.core.patience import STRETCH_BYTES, Patience
 from paxos_ray.core.position import Position
 from paxos_ray.machines import GAP, Operation, OperationFailed, decode_replies
@@ -91,6 +98,13 @@ class LeaderCall:
         return (seal([query for query, _ in self.queries]),) if self.queries else ()
 
 
+def total_transfer_s(calls: Iterable[LeaderCall]) -> float:
+    """The time that the bytes of these calls may take, when they queue up on one connection."""
+    weights = [call.batch.weight for call in calls if call.batch is not None]
+    largest = max(weights, default=0)
+    return TRANSFER_S * (largest // STRETCH_BYTES + (sum(weights) - largest) / STRETCH_BYTES)
+
+
 @dataclass(slots=True)
 class _QueryQueue:
     """The queries that are sent together. Those that may take long are sent one by one, so that
@@ -98,7 +112,7 @@ class _QueryQueue:
 
     batch_size: int
     waiting: deque[PendingOperation] = field(default_factory=deque)
-    in_flight: bool = False  # whether a call with some of them is in progress
+    in_flight: int = 0  # calls in progress
 
 
 class LeaderCalls:
@@ -120,6 +134,9 @@ class LeaderCalls:
         """The calls in progress."""
         self.not_before = 0.0
         """When the next call may be made."""
+        self.is_distant = False
+        """Whether to send operations and short queries without waiting for earlier responses."""
+        self._paused_at = 0.0  # when the last backoff started
         self._short, self._long = _QueryQueue(BATCH), _QueryQueue(1)
         self._opening = False
         self._keepalive_s = 0.0
@@ -149,21 +166,30 @@ class LeaderCalls:
             if self.waiting and not self._opening:
                 self._opening = True
                 return LeaderCall(OPEN)
-        elif batch := (session.repeat() or session.new(self.waiting) or self._keepalive(now)):
+        elif batch := (
+            session.repeat() or session.new(self.waiting, self.is_distant) or self._keepalive(now)
+        ):
             session.in_flight += 1
             self._used_at = now
             return LeaderCall(WRITE, session=session, batch=batch)
         if self.inquiries:
             return LeaderCall(READ, limit_s=READ_TIMEOUT_S, inquiry=self.inquiries.popleft())
         for queue in (self._short, self._long):
-            if queue.waiting and not queue.in_flight:
-                queue.in_flight = True
+            if queue.waiting and (not queue.in_flight or self._may_overlap(queue)):
+                queue.in_flight += 1
                 taken = [
                     queue.waiting.popleft()
                     for _ in range(min(len(queue.waiting), queue.batch_size))
                 ]
                 return LeaderCall(READ, limit_s=READ_TIMEOUT_S, queries=taken, queue=queue)
         return None
+
+    def _may_overlap(self, queue: _QueryQueue) -> bool:
+        """Whether to send another read while some are in flight. The leader answers all reads of a
+        round in one turn, so their total size is limited."""
+        if not self.is_distant or queue is self._long or queue.in_flight >= DISTANT_WINDOW:
+            return False
+        return sum(len(call.queries) for call in self.open) < BATCH
 
     def _keepalive(self, now: float) -> WriteBatch | None:
         session = self.session
@@ -201,7 +227,7 @@ class LeaderCalls:
         if call.queue is not None:
             read = list(zip(call.responses, replies, strict=True))
             self._succeeded(call)
-            call.queue.in_flight = False
+            call.queue.in_flight -= 1
             self._leave(sum(response.weight for response, _ in read), len(read))
             deliver_all(read)
             return
@@ -226,7 +252,8 @@ class LeaderCalls:
         """Queue a failed call for a retry, after a back-off if it `pauses`. Inquiries fail with
         `error`."""
         del self.open[call]
-        if pauses:
+        if pauses and self.is_new_failure(call):
+            self._paused_at = now
             self.not_before = now + self._backoff.next_s()
         if call.method == OPEN:
             self._opening = False
@@ -237,14 +264,19 @@ class LeaderCalls:
             call.session.must_repeat = True
         elif call.queue is not None:
             call.queue.waiting.extendleft(reversed(call.queries))
-            call.queue.in_flight = False
+            call.queue.in_flight -= 1
+
+    def is_new_failure(self, call: LeaderCall) -> bool:
+        """Whether this call's failure counts as another failed attempt. One fault fails all the
+        calls in flight to a distant relay, and must not increase the backoff for each of them."""
+        return not self.is_distant or call.began >= self._paused_at
 
     def refused(self, call: LeaderCall, error: Exception) -> None:
         """The leader cannot answer the queries of this call. Several are sent again one by one, so
         that only the cause fails."""
         assert call.queue is not None
         del self.open[call]
-        call.queue.in_flight = False
+        call.queue.in_flight -= 1
         if len(call.queries) > 1:
             self._long.waiting.extend(call.queries)
         else:

@@ -20,7 +20,7 @@ from typing import Any, Protocol
 
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import ConnectionLost, Link, ProcessEnded, ProcessLost
-from paxos_ray.client.leader_calls import LeaderCall, LeaderCalls
+from paxos_ray.client.leader_calls import LeaderCall, LeaderCalls, total_transfer_s
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import RELAY_RESTARTING, NoQuorum, NotAdmitted, Overloaded, TimedOut
 
@@ -59,6 +59,7 @@ class Retries:
         the connection was lost, otherwise after a back-off."""
         client, link = self._client, self._client.link
         disconnected = isinstance(error, ConnectionLost)
+        is_new = self._calls.is_new_failure(call)
         self._calls.failed(call, error, self._clock(), pauses=not disconnected)
         fatal = link.end() or (error if isinstance(error, NotAdmitted) else None)
         if fatal is not None:
@@ -69,11 +70,11 @@ class Retries:
             # Calls to an earlier relay may fail late, which says nothing about the present one.
             if relay is link.relay:  # another one may reach the island, or a majority
                 self.retry_overdue(lost=True)
-            if isinstance(error, NoQuorum):
+            if is_new and isinstance(error, NoQuorum):
                 self.no_quorum += 1
                 if self.no_quorum > 1:
                     client.interrupt(error)
-        elif not disconnected and not isinstance(error, TimedOut | Overloaded):
+        elif is_new and not disconnected and not isinstance(error, TimedOut | Overloaded):
             log.warning("island %s: %s", link.island, error)
 
     def retry_overdue(self, lost: bool = False) -> None:
@@ -81,7 +82,7 @@ class Retries:
         relay. `lost` says that the present one cannot be reached."""
         calls, now = self._calls, self._clock()
         oldest = min((call.began for call in calls.open), default=now)
-        transfer_s = sum(call.transfer_s for call in calls.open)
+        transfer_s = total_transfer_s(calls.open)
         switched = self._client.link.fail_over(max(0.0, now - oldest - transfer_s), lost)
         if switched:
             calls.not_before = 0.0

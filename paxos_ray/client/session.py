@@ -37,6 +37,10 @@ BATCH_BYTES = 1 << 20
 WINDOW = 8
 """The most unanswered batches. After a failure, all of them are sent again in one call."""
 
+DISTANT_WINDOW = 64
+"""The most unanswered batches if the relay is distant. Together they contain no more than `WINDOW`
+full batches."""
+
 PIPELINE_AT = 256
 """How many waiting operations justify a second call while the first is in progress."""
 
@@ -106,7 +110,9 @@ def deliver_all(answered: Iterable[Answered]) -> None:
 class ClientSession:
     """The operations of a session, in order. All up to the number `acknowledged` are answered.
 
-    While one batch is in progress, a second is sent if `pipeline_at` operations are waiting.
+    While one batch is in progress, a second is sent if `pipeline_at` operations are waiting. If the
+    relay is distant, waiting for a response costs more than batching saves, so operations are sent
+    immediately.
     """
 
     def __init__(self, name: Position, pipeline_at: int = PIPELINE_AT) -> None:
@@ -122,16 +128,16 @@ class ClientSession:
         self._next = 1
         self._dropped = (0, 0)  # see `dropped`
 
-    def new(self, waiting: deque[tuple[Operation, Response[Any]]]) -> WriteBatch | None:
+    def new(
+        self, waiting: deque[tuple[Operation, Response[Any]]], is_distant: bool = False
+    ) -> WriteBatch | None:
         """The next batch of the waiting operations; None if it should not be sent now."""
         count, unanswered = len(waiting), self.unanswered
-        if (
-            self.must_repeat
-            or self.in_flight > 1
-            or count < (self._pipeline_at if self.in_flight else 1)
-        ):
+        if self.must_repeat or not count:
             return None
-        if unanswered and (unanswered[0].repeated or len(unanswered) >= WINDOW):
+        if self.in_flight and not is_distant and (self.in_flight > 1 or count < self._pipeline_at):
+            return None
+        if unanswered and (unanswered[0].repeated or self._is_window_full(is_distant)):
             return None  # otherwise the repeated call would grow with each failure
         operation, response = waiting.popleft()
         batch = WriteBatch(self._next, [operation], [response], response.weight)
@@ -145,6 +151,16 @@ class ClientSession:
         self._next += len(batch.operations)
         self.unanswered.append(batch)
         return batch
+
+    def _is_window_full(self, is_distant: bool) -> bool:
+        unanswered = self.unanswered
+        if not is_distant:
+            return len(unanswered) >= WINDOW
+        return (
+            len(unanswered) >= DISTANT_WINDOW
+            or self._next - unanswered[0].first > (WINDOW - 1) * BATCH
+            or sum(batch.weight for batch in unanswered) > (WINDOW - 1) * BATCH_BYTES
+        )
 
     def repeat(self) -> WriteBatch | None:
         """After a failure, a batch of all unanswered operations, without a gap in the sequence

@@ -93,6 +93,7 @@ class RayLink(RayConnection):
     def _use(self, coordinator: Peer) -> None:
         self.coordinator = coordinator
         self.failover = Failover(self.island, coordinator)
+        self.round_trip_s = 0.0
 
     @property
     def relay(self) -> Any:
@@ -102,6 +103,7 @@ class RayLink(RayConnection):
     def fail_over(self, silent_s: float, lost: bool) -> bool:
         """See `Link.fail_over`. If calls are unanswered, also checks the line."""
         self._relay_lines.check(silent_s)
+        self.round_trip_s = self._relay_lines.node_probe.round_trip_s(self.relay.line)
         return self.failover.choose_relay(silent_s, lost)
 
     async def keep_line(self, lost: Callable[[], None]) -> None:

@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from paxos_ray.client.interfaces import DISTANT_S
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import spawn
 from paxos_ray.transport.line_rpc import send_echo
@@ -39,6 +40,9 @@ takes as long again."""
 PROBE_INTERVAL_S = 0.2
 """The least time between two probes of the coordinator's node."""
 
+MEASURE_INTERVAL_S = 1.0
+"""The minimum time between a client's measurements of its round trips to the relays."""
+
 _POLL_INTERVAL_S = 0.002
 
 _HTTP2_HELLO = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
@@ -50,47 +54,72 @@ class Port(NamedTuple):
 
     address: RayAddress
     limit_s: float
+    samples_s: tuple[float, ...] = (0.0, 0.0, 0.0)  # the last three round trips
+
+    @property
+    def round_trip_s(self) -> float:
+        """The median sample, so that one lost packet does not count."""
+        return sorted(self.samples_s)[1]
 
 
 async def measure_port(address: RayAddress) -> Port | None:
     """The port at this address; None if it cannot be reached, for example because of a firewall."""
     clock = asyncio.get_running_loop().time
     began = clock()
-    if not await _node_answers(Port(address, FIRST_TIMEOUT_S)):
+    sample_s = await _connect_s(Port(address, FIRST_TIMEOUT_S))
+    if sample_s is None:
         return None
-    return Port(address, max(MIN_TIMEOUT_S, ROUND_TRIPS * (clock() - began)))
+    return Port(address, max(MIN_TIMEOUT_S, ROUND_TRIPS * (clock() - began)), (sample_s,) * 3)
+
+
+async def remeasure_port(port: Port) -> Port:
+    """Return the port with another sample, or unchanged if it cannot be reached now."""
+    sample_s = await _connect_s(Port(port.address, FIRST_TIMEOUT_S))
+    if sample_s is None:
+        return port
+    port = port._replace(samples_s=(*port.samples_s[1:], sample_s))
+    return port._replace(limit_s=max(MIN_TIMEOUT_S, ROUND_TRIPS * port.round_trip_s))
 
 
 async def silent_ports(ports: Sequence[Port]) -> list[Port]:
     """The ports whose nodes are cut off. Empty if all are silent: the fault may then be local."""
-    answers = await asyncio.gather(*map(_node_answers, ports))
+    answers = [time_s is not None for time_s in await asyncio.gather(*map(_connect_s, ports))]
     silent = [port for port, answer in zip(ports, answers, strict=True) if not answer]
     return silent if any(answers) else []
 
 
-async def _node_answers(port: Port) -> bool:
-    """Whether a connection is accepted or refused in time. After half of the time there is a second
-    attempt, since a packet may be lost."""
+async def _connect_s(port: Port) -> float | None:
+    """How long it takes until a connection is accepted or refused; None on timeout. After half of
+    the timeout there is a second attempt, since a packet may be lost.
+
+    The time ends at the last poll without a response, so a busy process never overestimates it."""
     clock = asyncio.get_running_loop().time
     family = socket.AF_INET6 if ":" in port.address[0] else socket.AF_INET
     attempts: dict[int, socket.socket] = {}
     poller = select.poll()  # and not the event loop, which may be late to notice an answer
+    silent_s = 0.0
     try:
         for _ in range(2):
             attempt = socket.socket(family)
             attempts[attempt.fileno()] = attempt
             attempt.setblocking(False)
             if (error := attempt.connect_ex(port.address)) != errno.EINPROGRESS:
-                return _is_answer(error)
+                return silent_s if _is_answer(error) else None
             poller.register(attempt, select.POLLOUT)
-            until = clock() + port.limit_s / 2
-            while not (ready := poller.poll(0)) and clock() < until:  # noqa: ASYNC110
-                await asyncio.sleep(_POLL_INTERVAL_S)
-            for file, _ in ready:
-                return _is_answer(attempts[file].getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
-        return False
+            polled_at = clock()
+            until = polled_at + port.limit_s / 2
+            while polled_at < until:
+                now = clock()
+                for file, _ in poller.poll(0):
+                    error = attempts[file].getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                    return silent_s if _is_answer(error) else None
+                silent_s += now - polled_at
+                polled_at = now
+                if now < until:
+                    await asyncio.sleep(_POLL_INTERVAL_S)
+        return None
     except OSError:  # such as too many open files, which says nothing about the node
-        return True
+        return silent_s
     finally:
         for attempt in attempts.values():
             attempt.close()
@@ -125,10 +154,29 @@ class RelayNodeProbe:
         self.on_cut_off: Callable[[], None] = lambda: None
         self._ports: WeakKeyDictionary[Line, Port | None] = WeakKeyDictionary()
         self._probing: asyncio.Task[None] | None = None
+        self._measuring: asyncio.Task[None] | None = None
 
     async def measure(self, line: Line) -> None:
         """Measure how soon the node at the end of a new line answers."""
         self._ports[line] = await measure_port(line.address[:2])
+
+    def round_trip_s(self, line: Line | None) -> float:
+        """The network round-trip time to the other end of a line; 0 if it is unknown."""
+        port = None if line is None else self._ports.get(line)
+        return 0.0 if port is None else port.round_trip_s
+
+    def refresh(self, line: Line | None) -> None:
+        """Measure the relays again if the line in use is slow, or was slow last time."""
+        if line is None or not line.busy or max(line.silent_s, self.round_trip_s(line)) < DISTANT_S:
+            return
+        if self._measuring is None or self._measuring.done():
+            self._measuring = spawn(self._remeasure())
+
+    async def _remeasure(self) -> None:
+        for line, port in list(self._ports.items()):
+            if port is not None and not line.closed.done():
+                self._ports[line] = await remeasure_port(port)
+        await asyncio.sleep(MEASURE_INTERVAL_S)
 
     def check(self, coordinator: Line | None, deputy: Line | None) -> None:
         """Start a probe if the line to the coordinator is silent."""

@@ -130,6 +130,7 @@ class RelayLines:
         if silent_s >= CHECK_AFTER_S and time.monotonic() - self._checked_at >= CHECK_AFTER_S:
             self._checked_at = time.monotonic()
             _check_line(failover.relay, _coordinator_report if at_coordinator else _deputy_report)
+        self.node_probe.refresh(failover.relay.line)
         if at_coordinator and failover.deputy is not None:
             self.node_probe.check(failover.coordinator.line, failover.deputy.line)
 

@@ -49,6 +49,7 @@ class Coordinator:
     unanswered."""
 
     credentials = NO_SECRET
+    line = None
 
     def __init__(self, id: str = "first") -> None:
         self.actor: Any = SimpleNamespace(_actor_id=id)

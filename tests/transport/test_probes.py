@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -62,3 +63,26 @@ def test_a_client_gives_up_a_coordinator_whose_node_is_silent(silent: bool, echo
 
     asyncio.run(play())
     assert bool(lost) == (silent and not echoes)
+
+
+def test_the_timeout_follows_the_latency_but_ignores_one_outlier(monkeypatch) -> None:
+    connect = AsyncMock(return_value=0.0)
+    monkeypatch.setattr(probes, "_connect_s", connect)
+    monkeypatch.setattr(probes, "MEASURE_INTERVAL_S", 0.0)
+
+    async def play() -> None:
+        nodes = RelayNodeProbe()
+        line = Mock(address=("relay", 0), silent_s=0.0, closed=asyncio.Future())
+        await nodes.measure(line)
+        nodes.refresh(line)
+        assert nodes._measuring is None, "fast responses need no measurement"
+        limits_s = []
+        for sample_s in (0.5, 0.0, 0.0, 0.1, 0.1, None, 0.0, 0.0):
+            connect.return_value = sample_s
+            line.silent_s = 0.0 if nodes.round_trip_s(line) else 0.1
+            nodes.refresh(line)
+            await nodes._measuring
+            limits_s.append(nodes._ports[line].limit_s)
+        assert limits_s == [MIN_TIMEOUT_S] * 4 + [0.4] * 3 + [MIN_TIMEOUT_S]
+
+    asyncio.run(play())

@@ -87,6 +87,8 @@ class ReplicaReads:
     seen. Everything happens in the event loop `loop`, except for `read`."""
 
     def __init__(self, island: str, access: ReadAccess, loop: asyncio.AbstractEventLoop) -> None:
+        self.is_distant = False
+        """Whether the network is slow: see `ReadReplicas.choose`."""
         self.seen = NOTHING
         """The latest position that an answer to this client has reflected."""
         self._island = island
@@ -168,7 +170,9 @@ class ReplicaReads:
         # All free citizens get their share.
         share = -(-len(queue.waiting) // max(1, self._replicas.free(queue.name)))
         while queue.waiting:
-            replica, free_later = self._replicas.choose(queue.name, (), self._since(queue))
+            replica, free_later = self._replicas.choose(
+                queue.name, (), self._since(queue), self.is_distant
+            )
             if replica is None and (free_later or queue.retries):
                 return
             self._ask(queue, ReadBatch(self._take(queue, share), began=now), now)
@@ -187,7 +191,9 @@ class ReplicaReads:
         """Send this batch, or put it into the queue again if it must wait."""
         if batch.not_before <= now:
             since = self._since(queue)
-            replica, free_later = self._replicas.choose(queue.name, batch.tried, since)
+            replica, free_later = self._replicas.choose(
+                queue.name, batch.tried, since, self.is_distant
+            )
             if replica is not None:
                 self._call(queue, batch, replica, since, now)
                 return

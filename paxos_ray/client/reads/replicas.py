@@ -59,12 +59,13 @@ class ReadReplicas:
         self.available = [replica for id, replica in self._known.items() if id not in avoided]
 
     def choose(
-        self, queue: str, tried: Collection[str], since: Position
+        self, queue: str, tried: Collection[str], since: Position, is_distant: bool = False
     ) -> tuple[ReadReplica | None, bool]:
         """The citizen for a read that must reflect `since`; and, if there is none, whether one will
         be free later. Prefers citizens that have that state already, then those that get it
         soonest; among them, the one unused for longest. The leader is last, as it has the most
-        work."""
+        work. But if the island `is_distant`, the others learn of a commit several round trips
+        later, so the leader comes before those that may be behind."""
         candidates = [replica for replica in self.available if replica.id not in tried]
         if since > NOTHING and len(tried) >= TRIES:
             candidates = [replica for replica in candidates if replica.rank == 0]
@@ -74,7 +75,8 @@ class ReadReplicas:
 
         def cost(replica: ReadReplica) -> tuple[bool, bool, int, int]:
             behind = replica.position < since
-            return behind, replica.rank == 0, replica.rank if behind else 0, replica.last_call
+            is_spared = replica.rank == 0 and not (behind and is_distant)
+            return behind, is_spared, replica.rank if behind else 0, replica.last_call
 
         return min(free, key=cost), True
 

@@ -214,7 +214,7 @@ class ActorCaller:
             calls.add(queued.popleft())
         if not self._will_confirm and (was_busy or calls.busy):
             self._confirm_later()
-        due = calls.flush(now) or now + CHECK_INTERVAL_S
+        due = calls.flush(now, client.link.round_trip_s) or now + CHECK_INTERVAL_S
         still_lacks_host = was_busy and calls.lacks_host
         if not still_lacks_host:
             self._hosted_at = now

@@ -60,6 +60,9 @@ MAX_SILENCE_S: Final = 1.0
 """The shortest and the longest time between two checks whether a silent host still owns its
 slots."""
 
+SILENT_ROUND_TRIPS: Final = 8
+"""A healthy host can take this long to reply. An earlier check would only delay its commits."""
+
 NOTE_INTERVAL_S: Final = 0.2
 """A call that is unanswered for this time waits for long. Its slot's host then gets notes at this
 interval: see `_add_notes`."""
@@ -140,7 +143,7 @@ class HostCalls:
             self.streams[slot] = stream
         return stream
 
-    def flush(self, now: float) -> float | None:
+    def flush(self, now: float, round_trip_s: float = 0.0) -> float | None:
         """See `PendingCalls.flush`."""
         self._now = now
         if self._new and not self._registering:
@@ -171,7 +174,8 @@ class HostCalls:
                 # A silent host may have lost its slots. The longer it is silent, the less often
                 # that is checked.
                 silence_s = now - host.silent_since
-                pause_s = min(max(silence_s / 2, MIN_SILENCE_S), MAX_SILENCE_S)
+                usual_s = SILENT_ROUND_TRIPS * round_trip_s
+                pause_s = min(max(silence_s / 2, usual_s, MIN_SILENCE_S), MAX_SILENCE_S)
                 last_news_at = max(host.silent_since, self._routes_read_at)
                 read_routes_at = min(read_routes_at, last_news_at + pause_s)
             elif host in parts:  # there are only confirmations for it

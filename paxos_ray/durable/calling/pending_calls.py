@@ -141,12 +141,13 @@ class PendingCalls:
                 done = Repeatable(done, call.response.may_repeat)
             self._island.write(call.operation, 0, done)
 
-    def flush(self, now: float) -> float | None:
-        """Send what can be sent. Returns when to call it again, if that is soon."""
+    def flush(self, now: float, round_trip_s: float = 0.0) -> float | None:
+        """Send what can be sent. Returns when to call it again, if that is soon. `round_trip_s` is
+        the network round-trip time to the island."""
         self._now = now
         if self._postponed and now >= self._next_pass_at:
             self._pass_calls()
-        return self._calls.flush(now)
+        return self._calls.flush(now, round_trip_s)
 
     def confirm_all(self) -> bool:
         """See `HostCalls.confirm_all`."""

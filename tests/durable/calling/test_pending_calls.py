@@ -127,6 +127,15 @@ def test_a_silent_host_is_checked_less_and_less_often(rig, silence_s, pause_s):
     assert rig.questions == ["routes"]
 
 
+def test_a_host_may_be_silent_for_longer_on_a_slow_network(rig):
+    rig.call()
+    rig.connect()
+    rig.calls.flush(rig.now + 0.3, round_trip_s=0.04)
+    assert rig.asked == []
+    rig.calls.flush(rig.now + 0.5, round_trip_s=0.04)
+    assert rig.questions == ["routes"]
+
+
 def test_only_a_reply_or_a_first_call_ends_the_silence_of_a_host(rig):
     rig.call()
     rig.call()
