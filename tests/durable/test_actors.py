@@ -19,6 +19,7 @@ import pytest
 import paxos_ray
 from paxos_ray import Actors, context, query, testing, transient
 from paxos_ray.durable import actors as actors_module
+from paxos_ray.durable.runtime import actor_loops, loops
 from paxos_ray.testing import LocalIsland
 from tests.durable import outside
 from tests.support.soon import until
@@ -575,6 +576,27 @@ def test_only_so_many_actors_keep_an_event_loop(
     for word in ("first", "second"):
         assert {diaries[key].shout(word) for key in range(40)} == {word}
     until(lambda: open_files() - before < 30)
+
+
+@pytest.mark.parametrize(
+    ("module", "function"), [(actor_loops, "discard"), (loops, "_cancel_tasks")]
+)
+def test_a_dropped_transient_task_is_cancelled_before_it_is_collected(
+    island: LocalIsland, monkeypatch: pytest.MonkeyPatch, module: Any, function: str
+) -> None:
+    original = getattr(module, function)
+    task_counts = []
+
+    def collect_first(loop: asyncio.AbstractEventLoop) -> Any:
+        gc.collect()
+        task_counts.append(len(asyncio.all_tasks(loop)))
+        return original(loop)
+
+    monkeypatch.setattr(actor_loops, "MAX_KEPT_LOOPS", 0)
+    monkeypatch.setattr(module, function, collect_first)
+    island.actors("diaries", Diary)["ann"].shout("word")
+    outside.wait("echo ended")
+    assert 1 in task_counts
 
 
 class Chain:

@@ -81,8 +81,12 @@ class ActorLoops:
             if len(self._kept) < MAX_KEPT_LOOPS:
                 self._kept[loop] = weakref.finalize(instance, self._discard, loop)
                 return
+            # The loop goes first, while the values still keep its tasks from being collected.
+            discard(loop)
+            instance.loop = None
             for name in self._code.transients:  # they must not outlive their loop
                 vars(instance.object).pop(name, None)
+            return
         instance.loop = None
         if self._code.transients:  # connections of former values may still be registered in it
             end = self._kept.get(loop, partial(discard, loop))

@@ -70,12 +70,14 @@ def tasks_with(tasks: Iterable[asyncio.Task[Any]], actor: object) -> list[asynci
 
 def discard(loop: asyncio.AbstractEventLoop) -> None:
     """End the tasks of a loop, and close it. For any thread: it does not wait for users' code."""
+    tasks = asyncio.all_tasks(loop)
 
     def end() -> None:
         _cancel_tasks(loop)
+        tasks.clear()  # until now, this set kept them from being garbage collected
         loop.close()
 
-    if asyncio.all_tasks(loop):
+    if tasks:
         with suppress(RuntimeError):  # no thread starts when the program ends
             threading.Thread(target=end, name="paxos_ray loop", daemon=True).start()
             return
