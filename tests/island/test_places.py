@@ -114,6 +114,7 @@ def test_files_that_end_with_a_container(
     mounts.parent.mkdir()
     mounts.write_text(f"overlay / {kind} rw 0 0\n/dev/sda /a\\040volume ext4 rw 0 0\n")
     monkeypatch.setattr("paxos_ray.system.PROC", tmp_path)
+    monkeypatch.setattr("paxos_ray.system.LINUX", True)
     assert archive_of("/a volume/archive/") == "/a volume/archive"
     with pytest.warns(NotStored, match="container"):
         archive_of("/a volume of mine")

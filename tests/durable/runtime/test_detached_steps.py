@@ -103,7 +103,7 @@ def test_a_detached_step_outlives_hosts_and_deployments(local, jobs):
     local.actors("jobs", Job)
     assert states(run) == ["running"]
     local.map("gates").put("epochs", 3)
-    assert run.result(10) == ("trained", "by new code")
+    assert run.result(SOON_S) == ("trained", "by new code")
     assert (starts(local), states(run)) == (1, ["completed"])
     assert [item.value for item in run.follow()] == [0, 1, 2]
     assert nothing_is_left(local)
@@ -143,7 +143,7 @@ def test_an_outcome_waits_for_the_next_host(local, jobs):
     local.map("gates").put("epochs", 1)
     with local.kill_at(train) as kills:
         run = start(jobs, train, 1)
-    assert (run.result(10), kills, starts(local)) == ("trained", ["train"], 1)
+    assert (run.result(SOON_S), kills, starts(local)) == ("trained", ["train"], 1)
 
 
 @pytest.mark.parametrize("is_detached", [True, False])
@@ -152,7 +152,7 @@ def test_a_lost_attempt_goes_on_from_its_checkpoint(local, jobs, is_detached):
     allow(local, run, 2)
     local.kill_detached_steps() if is_detached else local.kill_hosts()
     local.map("gates").put("epochs", 3)
-    assert run.result(10) == "trained"
+    assert run.result(SOON_S) == "trained"
     assert states(run) == ["lost", "completed"]
     assert [item.value for item in run.follow()] == [0, 1, 2]
     assert [value for _, value, _ in local.map("starts").prefix("")[0]] == [1, 1]
@@ -163,9 +163,9 @@ def test_a_lost_attempt_goes_on_from_its_checkpoint(local, jobs, is_detached):
 def test_a_checkpoint_outlives_failed_attempts_and_a_retry(local, jobs, is_detached):
     run = start(jobs, fail_after_checkpoint, detached=is_detached, attempts=2, pause_s=1e-6)
     with pytest.raises(ConnectionError, match="1"):
-        run.result(10)
+        run.result(SOON_S)
     run.retry()
-    assert run.result(10) == 2
+    assert run.result(SOON_S) == 2
     assert [item.value for item in run.follow()] == [0, 1, 2]
     assert nothing_is_left(local)
 
@@ -173,7 +173,7 @@ def test_a_checkpoint_outlives_failed_attempts_and_a_retry(local, jobs, is_detac
 def test_deleting_a_failed_run_frees_its_checkpoint(local, jobs):
     run = start(jobs, fail_after_checkpoint)
     with pytest.raises(ConnectionError):
-        run.result(10)
+        run.result(SOON_S)
     assert checkpoint_of(local) == 1
     run.delete()
     assert nothing_is_left(local)
@@ -181,7 +181,7 @@ def test_deleting_a_failed_run_frees_its_checkpoint(local, jobs):
 
 @pytest.mark.parametrize("is_detached", [True, False])
 def test_a_coroutine_has_checkpoints(jobs, is_detached):
-    assert start(jobs, echo, {"a": 1}, detached=is_detached).result(10) == {"a": 1}
+    assert start(jobs, echo, {"a": 1}, detached=is_detached).result(SOON_S) == {"a": 1}
 
 
 @pytest.mark.parametrize("is_detached", [True, False])
@@ -195,7 +195,7 @@ def test_many_checkpoints_take_the_room_of_one(local, jobs, is_detached):
     for count in (1, 200):
         run = start(jobs, save, count, detached=is_detached)
         with pytest.raises(ValueError):  # noqa: PT011
-            run.result(10)
+            run.result(SOON_S)
         entries = local._server.query("jobs", "actors.run_page", encode_key("a"), run.id, False, 0)[
             2
         ]
@@ -225,7 +225,7 @@ def test_a_silent_attempt_is_given_up(local, jobs, is_detached):
     assert states(run) == ["running"]
     local.advance(101_000, hanging=train)
     with pytest.raises(paxos_ray.TimedOut, match="600 s without a checkpoint"):
-        run.result(10)
+        run.result(SOON_S)
 
 
 def reports_made(local):
@@ -247,7 +247,7 @@ def test_cleaning_up_waits_for_a_detached_step(local, jobs, kills_host):
     run.cancel()
     until(lambda: len(run.steps()) == 2)
     local.map("gates").put("open", True)
-    assert run.result(10) == 1
+    assert run.result(SOON_S) == 1
     assert run.steps()[0].attempts[0].is_late
     assert nothing_is_left(local)
 
@@ -287,7 +287,7 @@ def test_the_next_attempt_waits_until_the_former_is_gone(local, jobs):
     local.kill_detached_steps()
     until(lambda: starts(local) == 2)
     local.map("gates").put("open", True)
-    assert run.result(10) == "booked"
+    assert run.result(SOON_S) == "booked"
 
 
 @pytest.mark.parametrize(
@@ -309,7 +309,7 @@ def test_bad_options_are_refused(options, text):
 
 def test_ray_options_need_a_detached_step(jobs):
     with pytest.raises(paxos_ray.InvalidArgument, match="detached=True"):
-        start(jobs, print, detached=False, ray_options={"num_gpus": 1}).result(10)
+        start(jobs, print, detached=False, ray_options={"num_gpus": 1}).result(SOON_S)
 
 
 def test_a_call_that_cannot_be_pickled_fails_its_step(local, jobs):
@@ -326,7 +326,7 @@ def test_a_bad_checkpoint_changes_nothing(jobs, error):
             context().checkpoint(threading.Lock() if error != "TooLarge" else bytes(2 << 20))
         return context().last_checkpoint
 
-    assert start(jobs, save).result(10) == 1
+    assert start(jobs, save).result(SOON_S) == 1
 
 
 @pytest.mark.parametrize("is_detached", [True, False])
@@ -357,7 +357,7 @@ def test_a_cancelled_attempt_is_not_told_that_it_has_no_checkpoint(local, jobs, 
 
 def test_a_step_that_exits_is_told_to_return(jobs):
     with pytest.raises(paxos_ray.OperationFailed, match=r"SystemExit: 0\. A step must return"):
-        start(jobs, sys.exit, 0).result(10)
+        start(jobs, sys.exit, 0).result(SOON_S)
 
 
 def test_an_exit_in_a_callback_fails_a_coroutine_but_one_in_a_task_can_be_caught(jobs):
@@ -373,7 +373,7 @@ def test_an_exit_in_a_callback_fails_a_coroutine_but_one_in_a_task_can_be_caught
         await asyncio.Event().wait()
 
     with pytest.raises(paxos_ray.OperationFailed, match="SystemExit: 2"):
-        start(jobs, wait).result(10)
+        start(jobs, wait).result(SOON_S)
 
 
 def test_a_checkpoint_that_cannot_be_loaded_is_named(jobs):
@@ -383,4 +383,4 @@ def test_a_checkpoint_that_cannot_be_loaded_is_named(jobs):
             return context().last_checkpoint
 
     with pytest.raises(paxos_ray.DoNotRetry, match=r"checkpoint of .* resume .* no class"):
-        start(jobs, resume, attempts=5).result(10)
+        start(jobs, resume, attempts=5).result(SOON_S)
