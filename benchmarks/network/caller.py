@@ -60,6 +60,12 @@ def deploy(address: str) -> None:
     accounts[0].job()
 
 
+def _use_all_slots(accounts: Any) -> None:
+    """A process's first call in each slot takes an extra read, which a running server is past."""
+    for response in [accounts[key].deposit.remote() for key in range(1_000)]:
+        response.result()
+
+
 def time_island(kind: str, threads: int, seconds: float) -> list[float]:
     """Call the island from this many threads, and return each latency in seconds."""
     island = paxos_ray.attach(NAME)
@@ -75,6 +81,8 @@ def time_island(kind: str, threads: int, seconds: float) -> list[float]:
         "start": lambda: accounts[token_hex(8)].job.start().result(),
         "run": lambda: accounts[token_hex(8)].job(),
     }
+    if kind in ("call", "query", "run"):
+        _use_all_slots(accounts)
     return _latencies_s(calls[kind], threads, seconds)
 
 
