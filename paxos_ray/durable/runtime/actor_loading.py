@@ -198,9 +198,8 @@ class ActorMigration:
         migrated = self._try()
         if pending.comparisons_left > 0 and not query.is_cancelled:
             pending.comparisons_left -= 1
-            query.timed_from = (
-                real_time.monotonic()
-            )  # the comparison must not use up the query's time
+            # The comparison must not use up the query's time.
+            query.timed_from = real_time.monotonic()
             second = self._try(is_second=True)
             token = current_collections.set(runner.states.new_collections())
             if second.differs_from(migrated, runner.code):

@@ -166,9 +166,8 @@ class WorkerProxy(OwnerProxy):
                 if isinstance(outcome, Line):
                     self._unannounced.extend(self._groups.difference(self._unannounced.copy()))
                     return outcome
-                is_overdue = real_time.monotonic() - began >= outage_timeouts_s.get(
-                    self._target, inf
-                )
+                timeout_s = outage_timeouts_s.get(self._target, inf)
+                is_overdue = real_time.monotonic() - began >= timeout_s
                 outages[self] = Outage(self.name, outcome, is_overdue)
                 if warning.expired:
                     log.warning("%s", outcome)
