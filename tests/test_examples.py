@@ -143,6 +143,17 @@ def test_saga() -> None:
     assert "bookings: ann.flight ann.hotel\n" in out
 
 
+def test_checkout() -> None:
+    assert run("checkout.py").splitlines() == [
+        "rope: the total is 12",
+        "anchor: out of stock",
+        "lamp: the total is 42",
+        "pay: charged 42 to visa",
+        "pay again: charged 42 to visa",
+        "next checkout: the total is 12",
+    ]
+
+
 def test_task_results() -> None:
     out = run("task_results.py")
     assert "boat: 1114\n" in out  # the first task, which waits until later ones are stored
