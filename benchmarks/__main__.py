@@ -86,6 +86,15 @@ def disk(
 
 
 @app.command()
+def replies(json: Json = None, trials: int = 15) -> None:
+    """The latency of `run.ask`, compared with a signal and the output that it causes."""
+    from benchmarks.replies import measure
+
+    console = Console(file=sys.stdout)  # still prints while the output of Ray is hidden
+    _finish(measure(console, trials), console, json)
+
+
+@app.command()
 def detached_steps(json: Json = None, trials: int = 3) -> None:
     """Only that part of `workflows` which has detached steps."""
     from benchmarks.detached_steps import measure

@@ -127,6 +127,7 @@ TARGETS = {
         Target("workflows.waiting_threads", "threads, many runs wait for a signal", "", 49, True),
         Target("workflows.waiting_failover_over_none", "failover with them ÷ not", "×", 1.2, True),
         Target("workflows.token_over_plain", "emitted → follower ÷ plain call", "×", 10, True),
+        Target("workflows.ask_over_signal", "ask ÷ a signal and its output", "×", 1.2, True),
         Target("workflows.result_over_put", "a step's 200 MB ÷ large_map.put", "×", 1.3, True),
         Target("workflows.reference_host_mb", "host grows, 50 × 100 MB pass by", "MB", 100, True),
         Target("workflows.reference_replay", "their replay ÷ with small results", "×", 1.5, True),
