@@ -18,6 +18,7 @@ from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
+from paxos_ray.simulation.workloads.request_schedule import RequestSchedule
 from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
 from paxos_ray.simulation.workloads.start_schedule import StartSchedule
 from paxos_ray.simulation.workloads.workflow_schedule import WorkflowSchedule
@@ -53,6 +54,7 @@ class Workload(StrEnum):
     STARTS = "starts"  # as `ADMISSION`, with limits that come and go, and hosts of two releases
     PINNED = "pinned"  # as `WORKFLOWS`, with many releases, and runs that keep their code
     RETENTION = "retention"  # as `WORKFLOWS`, while failed runs and idle actors expire
+    REQUESTS = "requests"  # as `WORKFLOWS`, with callers that join runs and wait for replies
     STORED = "stored"  # as these, with a second replica on a state file, and some upgrades
 
     @property
@@ -86,6 +88,7 @@ _ON_ONE_LOG: dict[Workload, Callable[[int, Callable[[str], None] | None], ActorS
     Workload.STARTS: StartSchedule,
     Workload.PINNED: PinnedSchedule,
     Workload.RETENTION: RetentionSchedule,
+    Workload.REQUESTS: RequestSchedule,
     Workload.STORED: _stored_schedule,
 }
 _SCHEDULES = {

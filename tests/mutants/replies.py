@@ -1,0 +1,83 @@
+"""The rules of requests, their replies, and starts that join an open run."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from paxos_ray.durable.runtime.activations import Activations
+from paxos_ray.machines.actors.runs.joins import RunJoins
+from paxos_ray.machines.actors.runs.open_requests import OpenRequests
+from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.simulation.workloads.request_ledger import ANSWERED, COMMITTED_REPLY, WOKEN
+from paxos_ray.simulation.workloads.request_schedule import ONE_RUN, SAME_RUN, RequestSchedule
+from paxos_ray.simulation.workloads.workflow_ledger import ACCOUNTED, LEFT, SIGNALS
+from tests.core.harness import plant
+from tests.mutants.mutant import mutant
+
+
+def requests(seed: int) -> str | None:
+    """Run that seed's schedule with joins and requests."""
+    return RequestSchedule(seed).run().failure
+
+
+@mutant(SIGNALS, ACCOUNTED, run=requests)
+def repeated_request_delivered(patch: pytest.MonkeyPatch) -> None:
+    """An unanswered request is delivered again if it is repeated after its key expired."""
+    find = OpenRequests.find
+
+    def find_except_when_asking(open_requests: OpenRequests, key: str) -> object:
+        is_asking = sys._getframe(1).f_code.co_name == "ask_run"
+        return None if is_asking else find(open_requests, key)
+
+    patch.setattr(OpenRequests, "find", find_except_when_asking)
+
+
+@mutant(ACCOUNTED, run=requests)
+def unread_request_not_carried_over(patch: pytest.MonkeyPatch) -> None:
+    """A run that continues as new loses its first unread request."""
+    rule = "for signal in execution.inbox.unread():"
+    plant(
+        patch, Activations, "_continued", rule, "for signal in list(execution.inbox.unread())[1:]:"
+    )
+
+
+@mutant(COMMITTED_REPLY, ANSWERED, run=requests)
+def reply_of_a_rejected_commit_stored(patch: pytest.MonkeyPatch) -> None:
+    """One committed reply: the store accepts the replies of a host that lost its slot."""
+    rule = "if run.slot in accepted:"
+    bug = """if run.slot not in accepted and (record := self._runs.get(run.key, run.id)):
+            self._runs.open_requests(record).answer(context, run.replies)
+        if run.slot in accepted:"""
+    plant(patch, ActorStore, "_commit", rule, bug)
+
+
+@mutant(ANSWERED, run=requests)
+def read_request_left_open(patch: pytest.MonkeyPatch) -> None:
+    """A request that was read but not answered keeps waiting after `continue_as_new`."""
+    plant(patch, Activations, "_with_unread", "and execution.inbox.unanswered", "and False")
+
+
+@mutant(WOKEN, run=requests)
+def reply_not_announced(patch: pytest.MonkeyPatch) -> None:
+    """The store publishes no event for a reply."""
+    plant(patch, OpenRequests, "answer", "context.publish(tuple(event), RUN_RESULT)", "pass")
+
+
+@mutant(LEFT, ANSWERED, run=requests)
+def open_requests_outlive_their_run(patch: pytest.MonkeyPatch) -> None:
+    """Unanswered requests stay open after their run completes."""
+    patch.setattr(OpenRequests, "clear", lambda _: None)
+
+
+@mutant(ONE_RUN, run=requests)
+def queued_run_not_joined(patch: pytest.MonkeyPatch) -> None:
+    """A start joins a run only once a host has started it."""
+    plant(patch, RunJoins, "_open_run", "while before:", "while False:")
+
+
+@mutant(SAME_RUN, run=requests)
+def join_without_a_receipt(patch: pytest.MonkeyPatch) -> None:
+    """The store forgets which run a start with a run id joined."""
+    patch.setattr(RunJoins, "_save_receipt", lambda *_: None)
