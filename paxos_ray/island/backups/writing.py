@@ -33,6 +33,7 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.backup_file import KIND, Backup, save
+from paxos_ray.storage.backups.drafts import delete_abandoned_drafts, locked_draft
 from paxos_ray.storage.backups.encryption import Encryption, new_naming_key, parse_recipients
 from paxos_ray.storage.backups.frames import framing_at
 from paxos_ray.storage.backups.replacement import Replacement
@@ -59,6 +60,7 @@ def write_backup(
     location = url_of(target)
     url = new_backup_url(location, name)
     encryption = _encryption_for(client, encrypt_to, Deadline(timeout_s))
+    delete_abandoned_drafts(url, is_backup_folder(location))
     with Replacement(url + FOLDER, encryption, is_backup_folder(location)) as replacement:
         backup, lost = _write_with_retries(
             client, url, timeout_s, progress, encryption, replacement
@@ -97,10 +99,12 @@ def _write_with_retries(
         find_donor = donors.find_donor
         failures += donors.FAILURES
     with (
+        ExitStack() as locks,  # released only after the draft is renamed or uploaded
         writing(url) as path,
         deleting_values_on_error(url, encryption),
         display(f"backup of island {name!r}", progress) as report,
     ):
+        locks.enter_context(locked_draft(path))
         most_bytes = 0
         damaged: dict[str, str] = {}
 
