@@ -197,7 +197,7 @@ def _stop_from_handler() -> None:
 
 def _unscrubbed_islands() -> list[RunningIsland]:
     scrubbers = {island: island.server.citizen.scrubber for island in _started_islands()}
-    return [island for island, scrubber in scrubbers.items() if scrubber and scrubber.is_pending]
+    return [island for island, scrubber in scrubbers.items() if scrubber and scrubber.is_required]
 
 
 def _stop_all() -> None:

@@ -1,6 +1,7 @@
 """Finds out what needs scrubbing in a state from below `Feature.SCRUB`.
 
-Release 0.15 kept no record of its erasures, so the only evidence is the stored stream history.
+Release 0.15 kept no record of its erasures, so the only evidence is the stored stream history and
+the ids of erased runs.
 """
 
 from __future__ import annotations
@@ -37,6 +38,9 @@ def with_earlier_release(record: ScrubRecord, log: AppliedLog, is_restart: bool)
         return record._replace(erased=erased, is_presumed=False)
     if replica.level >= Feature.ERASURE and log.tail.earliest > record.erased:
         is_presumed = record.is_presumed or record.scrubbed >= record.erased
+        stores = (replica.standard(name, ActorStore) for name in replica.objects())
+        if any(store is not None and store.has_erased_runs for store in stores):
+            is_presumed = False
         return record._replace(erased=log.tail.earliest, is_presumed=is_presumed)
     return record
 

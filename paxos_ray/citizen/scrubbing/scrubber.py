@@ -20,6 +20,7 @@ from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.scrubbing.earlier_releases import with_earlier_release
 from paxos_ray.citizen.scrubbing.files import Blocked, FileScrub, Superseded
+from paxos_ray.citizen.scrubbing.stored_replies import ReplyWatch
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.value_service import ValueService
 from paxos_ray.core import Position
@@ -32,8 +33,8 @@ from paxos_ray.wire.reports import CitizenReport
 log = logging.getLogger("paxos_ray")
 
 DELAY_S = 90.0
-"""The time from an erasure to its scrub. By then callers have confirmed their stored replies or
-lost their sessions, and unused large values have expired."""
+"""The time from an erasure to its scrub. By then most callers have confirmed their stored replies
+or lost their sessions, and unused large values have expired."""
 
 RETRY_DELAY_S = 10.0
 _POLL_INTERVAL_S = 0.25
@@ -78,18 +79,28 @@ class Scrubber:
         self._pending_since: float | None = None
         self._problem: str | None = None
         self._cleared = NOTHING  # up to this erasure, only the rebuilding of old files is left
+        self._has_left_replies = False  # whether that clearing must be repeated once they are gone
         with state.lock:
             self._started_at = state.applied_log.replica.applied
             if self._record.scrubbed > self._started_at:  # older files were put back
                 self._record = self._record._replace(scrubbed=NOTHING)
             if persistence.is_restart:
                 self._inspect_state(is_restart=True)
+            self._replies = ReplyWatch(state, self._record)
 
     @property
     def is_pending(self) -> bool:
         """Whether the files may contain erased data. Takes no lock."""
         record = self._record
         return max(record.erased, self._erased_at) > record.scrubbed
+
+    @property
+    def is_required(self) -> bool:
+        """Whether a scrub is pending for a known erasure. Takes no lock. Most islands never erase,
+        so a presumed erasure must not show in the status, redact events or delay an exit."""
+        record = self._record
+        known = NOTHING if record.is_presumed else record.erased
+        return max(known, self._erased_at) > record.scrubbed
 
     @property
     def has_new_erasure(self) -> bool:
@@ -117,10 +128,11 @@ class Scrubber:
         self._record = self._record._replace(scrubbed=NOTHING)
         self._cleared = NOTHING
         self._inspect_state(is_restart=False)
+        self._replies = ReplyWatch(self._state, self._record)
 
     def add_to_report(self, report: CitizenReport) -> CitizenReport:
         """Return the report with the fields about a pending scrub."""
-        if not self.is_pending:
+        if not self.is_required:
             return report
         since = self._pending_since
         pending_s = 0.0 if since is None else time.monotonic() - since
@@ -131,8 +143,9 @@ class Scrubber:
         self._save()  # now, because a higher feature level hides where the files came from
 
     def _note_erasure(self) -> ScrubRecord:
-        if self._erased_at > self._record.erased:
-            self._record = self._record._replace(erased=self._erased_at, is_presumed=False)
+        if self.is_required:
+            erased = max(self._erased_at, self._record.erased)
+            self._record = self._record._replace(erased=erased, is_presumed=False)
         if self._pending_since is None:
             self._pending_since = time.monotonic()
         return self._record
@@ -149,7 +162,7 @@ class Scrubber:
         """Complete a pending scrub now, in an embedded island that accepts no more calls. If it
         `is_offline`, a command has opened it, and files of any size are rebuilt."""
         self.stop()
-        if not self.is_pending or self._state.has_ended:
+        if not self.is_required or self._state.has_ended:
             return
         with self._state.lock:
             target = self._note_erasure()
@@ -161,14 +174,13 @@ class Scrubber:
             scrub = self._begin(target)
             self._clear(scrub, target, is_stopping=True)
             problem = self._rebuild(scrub, _OFFLINE if is_offline else WHILE_STOPPING)
-            if problem is not None and target.is_presumed:
-                return  # a program that runs for longer rebuilds larger files
-            if not has_clients:  # otherwise their replies are stored, and the next start repeats it
-                self._values.delete_unreferenced()
-                self._complete(scrub, target, problem)
+            if has_clients:  # their replies are still stored
+                raise Blocked(problem or "clients were still connected")
+            self._values.delete_unreferenced()
+            self._complete(scrub, target, problem)
         except (Blocked, PaxosError, OSError) as error:
             self._problem = str(error)
-        if self._problem is not None and not target.is_presumed:
+        if self._problem is not None:
             log.warning(
                 "%s may still contain erased data: %s. The island's next start resumes the scrub",
                 self._path.parent,
@@ -190,6 +202,8 @@ class Scrubber:
                     target = self._note_erasure()
                 noted_at = time.monotonic()
                 self._save()
+                with suppress(Blocked):
+                    self._replies.note(target)
                 while time.monotonic() < noted_at + DELAY_S:
                     if self._stopped.wait(_POLL_INTERVAL_S):
                         return
@@ -207,15 +221,19 @@ class Scrubber:
 
     def _scrub_with_retries(self, target: ScrubRecord) -> None:
         scrub = None
+        unconfirmed = None
         while self._has_work():
             try:
-                scrub = scrub or self._begin(target)
-                if self._cleared < target.erased:
+                if scrub is None:
+                    unconfirmed = self._replies.problem(target)  # before the checkpoint
+                    scrub = self._begin(target)
+                if self._cleared < target.erased or (self._has_left_replies and not unconfirmed):
                     self._clear(scrub, target, is_stopping=False)
+                    self._has_left_replies = unconfirmed is not None
                     self._values.store.lacking(self._values.referenced())  # deletes unused ones
                 problem = self._rebuild(scrub, WHILE_RUNNING, self._stopped.is_set)
                 if problem is None or not self._stopped.is_set():
-                    self._complete(scrub, target, problem)
+                    self._complete(scrub, target, problem or unconfirmed)
                 return
             except (Blocked, PaxosError, OSError) as error:
                 self._problem = str(error)
@@ -236,7 +254,8 @@ class Scrubber:
         scrub.clear_log()
         scrub.clear_rows(waits_for_copies=not is_stopping)
         scrub.truncate_wals()
-        if not self._events.redact():
+        is_redacted = target.is_presumed or self._events.redact()
+        if not is_redacted:
             raise Blocked("its event file cannot be written")
         with self._state.lock:
             scrub.check_current()

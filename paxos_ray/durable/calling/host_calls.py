@@ -207,6 +207,7 @@ class HostCalls:
                 if not stream.calls:  # pending calls find their host by themselves
                     self._routes[stream.slot] = id
                     self._hosts.setdefault(id, KnownHost(id))
+                stream.is_receipt_due = bool(stream.calls)
                 self.to_confirm.setdefault(stream, -inf)
 
     def session_ended(self) -> None:

@@ -40,15 +40,18 @@ class CallStream:
     last_sent: int = 0
     last_checked: int = 0  # the value of `last` at the previous check for calls that wait for long
     receipt: Receipt = NO_RECEIPT  # the latest that was sent
+    is_receipt_due: bool = False  # whether even a single reply is worth a receipt
 
     @property
     def needs_receipt(self) -> bool:
         """Whether a new receipt is worth its size, which grows with the unanswered calls."""
         answered = self.last - len(self.calls)
-        return answered - max(self.mark, self.receipt.size) > len(self.calls) // 8
+        tolerated = 0 if self.is_receipt_due else len(self.calls) // 8
+        return answered - max(self.mark, self.receipt.size) > tolerated
 
     def new_receipt(self) -> WireCall:
         """Make a note that confirms all replies that have come so far."""
+        self.is_receipt_due = False
         self.receipt = Receipt(self.last, tuple(self.calls))
         return without_call(NOTE, RECEIPT, self.receipt.pack())
 

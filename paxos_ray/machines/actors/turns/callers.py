@@ -19,14 +19,21 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.standard.base import BySession, session_of
 from paxos_ray.machines.standard.table import span
 
+ReplyKey = tuple[str, int, int]
+"""The caller, slot and highest call number of the replies in one commit."""
+
+_TRIVIAL_REPLY_BYTES = 4  # a pickled None or bool
+
 
 class ActorCallers:
     """The callers whose sessions are open: `id in callers`."""
 
-    __slots__ = ("_marks", "_replies", "_sessions", "by_session")
+    __slots__ = ("_marks", "_replies", "_sessions", "by_session", "erased_slots")
 
     def __init__(self, tables: Tables) -> None:
         self.by_session = BySession()
+        self.erased_slots: dict[int, Position] = {}
+        """Each slot's latest erasure that this replica applied. It is not part of the state."""
         self._sessions: dict[str, tuple[int, ...]] = {}  # by caller
         self._marks = tables.marks
         self._replies = tables.replies
@@ -91,6 +98,27 @@ class ActorCallers:
     def count(self, caller: str, slot: int, after: int, last: int) -> int:
         """The number of commits whose last reply has a number above `after`, up to `last`."""
         return len([*self._replies.items((caller, slot, after + 1), (caller, slot, last + 1))])
+
+    def ids(self) -> list[str]:
+        """The ids of all callers."""
+        return list(self._sessions)
+
+    def data_keys(self, caller: str, erased_after: Position | None) -> Iterator[ReplyKey]:
+        """The keys of a caller's replies that can contain data, in the slots that had an erasure
+        after this position. None selects all slots."""
+        spans = [span(caller)]
+        if erased_after is not None:
+            erasures = self.erased_slots.items()
+            spans = [span(caller, slot) for slot, erased in erasures if erased > erased_after]
+        for start, end in spans:
+            for key, stored in self._replies.items(start, end):
+                has_data = any(len(reply) > _TRIVIAL_REPLY_BYTES for reply in stored.replies)
+                if has_data and RECEIPT_NUMBER not in stored.numbers:
+                    yield key
+
+    def has_replies(self, key: ReplyKey) -> bool:
+        """Whether these replies are still stored."""
+        return self._replies.get(key) is not None
 
     def snapshot(self) -> dict[str, Any]:
         """The part of the store's head that describes the callers."""
