@@ -41,6 +41,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import kind_in_name, without_key
@@ -178,11 +179,13 @@ class Client:
 
     def _write_admitted(self, operation: Operation, weight: int) -> Response[Any]:
         response: Response[Any] = Response(weight)
-        if (step := current_step.get()) is not None:
-            allowed = step._allowed_write(operation)  # noqa: SLF001 - not for users
+        step = current_step.get()
+        context: Any = step or current_context.get()
+        if context is not None and hasattr(context, "_allowed_write"):  # a `CallingContext`
+            allowed = context._allowed_write(operation)  # noqa: SLF001 - not for users
             if allowed is None:
                 self.flow_control.leave(weight, 1)
-                response.set_error(step_erased())
+                response.set_error(step_erased("step" if step else "method"))
                 return response
             operation = allowed
         response.may_repeat = repeater_for(operation)

@@ -15,6 +15,7 @@ from zoneinfo import ZoneInfo
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.context_base import CallingContext
+from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.data.cron import Cron, drifts
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
 from paxos_ray.durable.data.invocation import DetachedInvocation, Invocation
@@ -44,7 +45,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import without_key
+from paxos_ray.machines.operations import Operation, without_key
 from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.values.argument_kinds import PLAIN
@@ -357,6 +358,12 @@ class ActorContext(CallingContext):
         own_name = self._group.name, self._invocation.actor_key
         return island == self._group.island.name and actor == own_name
 
+    def _is_erased(self) -> bool:
+        return self._invocation.is_erased
+
+    def _allowed_write(self, operation: Operation) -> Operation | None:
+        return without_data(operation) if self._invocation.is_erased else operation
+
     def _is_timer_of(self, island: str, actor: ActorName) -> bool:
         return self._invocation.timer is not None and self._is_of(island, actor)
 
@@ -437,6 +444,7 @@ class ActorContext(CallingContext):
             keyed=turn.keyed,
             timer=turn.timer,
             is_cancelled=turn.is_cancelled,
+            is_erased=turn.is_erased,
         )
 
     def _note_call(

@@ -252,11 +252,11 @@ def actor_erased() -> ActorErased:
     )
 
 
-def step_erased() -> ActorErased:
-    """The error for a write by a step whose actor was erased."""
+def step_erased(writer: str = "step") -> ActorErased:
+    """The error for a write by a step or method whose actor was erased."""
     return ActorErased(
-        "the call was not applied: this step's actor was erased, so the step can store no more "
-        "data. Release what it holds and return"
+        f"the call was not applied: this {writer}'s actor was erased, so the {writer} can store no "
+        "more data. Release what it holds and return"
     )
 
 

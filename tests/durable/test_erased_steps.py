@@ -101,6 +101,10 @@ def fail_while_holding() -> None:
 
 
 class Shopper(Customer):
+    def write_from_method(self) -> None:
+        with context().island.lock("door"):
+            write_late()
+
     @workflow
     async def work(self, function: str, **options: Any) -> None:
         steps = {"plain": write_late, "async": write_when_cancelled, "hold": fail_while_holding}
@@ -236,3 +240,19 @@ def test_locks_permits_and_queue_items_are_returned(
         assert handle.acquire(timeout_s=SOON_S)
     assert paxos_island.queue("jobs").take(timeout_s=SOON_S).value == "job"
     assert logged == set()
+
+
+@pytest.mark.parametrize("was_cancelled", [False, True])
+def test_the_thread_of_a_plain_method_is_fenced(
+    logged: set[str], paxos_island: Any, shoppers: Any, probe: Probe, was_cancelled: bool
+) -> None:
+    probe.writes = ["call", "keyed", "map", "queue", "large"]  # messages need the method's commit
+    shoppers["ann"].write_from_method.send()
+    assert probe.started.wait(SOON_S)
+    if was_cancelled:
+        assert shoppers.cancel("ann")
+    shoppers.erase("ann")
+    finish(shoppers)
+    assert logged == set()
+    assert probe.rejected == probe.writes
+    assert paxos_island.lock("door").acquire(timeout_s=SOON_S)

@@ -22,6 +22,7 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
+from paxos_ray.durable.calling.context_base import CallingContext
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.parked_calls import ParkedCalls
@@ -155,11 +156,13 @@ class ActorCaller:
             self._client.on_send((self._name, call.key, call.method, call.payload))
         error = self._client.closed_by
         step = current_step.get()
+        context = step or current_context.get()
+        is_erased = context and isinstance(context, CallingContext) and context._is_erased()  # noqa: SLF001
         if error is not None:
             call.response.set_error(error)
-        elif step is not None and step._is_erased() and call.method not in (DELETE, *STOPPING):  # noqa: SLF001
+        elif is_erased and call.method not in (DELETE, *STOPPING):  # even a query creates an actor
             self._client.flow_control.leave(call.response.weight, 1)
-            call.response.set_error(step_erased())  # even a query could create an actor
+            call.response.set_error(step_erased("step" if step else "method"))
         elif (step or task_of_step.get()) and (writes := _writes_for(call)):
             client = self._client
             target = client.island, self._name, call.key

@@ -72,6 +72,16 @@ class CallingContext(HandleContext):
         outside of a step, and if they are not retained."""
         return ""
 
+    # -- after an erasure -----------------------------------------------------------------------
+
+    def _is_erased(self) -> bool:
+        """Whether the caller's actor was erased, so that it must call no more actors."""
+        raise NotImplementedError
+
+    def _allowed_write(self, operation: Operation) -> Operation | None:
+        """The operation to send for a write, or None if an erasure forbids the write."""
+        raise NotImplementedError
+
     # -- ids ------------------------------------------------------------------------------------
 
     def _id_for(self, call: Call) -> str:
@@ -132,14 +142,6 @@ class CallingStep(CallingContext):
 
     def _may_repeat(self) -> bool:
         """Whether a call with a key, or a query, may be sent again after its session has ended."""
-        raise NotImplementedError
-
-    def _is_erased(self) -> bool:
-        """Whether the step's actor was erased, so that the step must call no more actors."""
-        raise NotImplementedError
-
-    def _allowed_write(self, operation: Operation) -> Operation | None:
-        """The operation to send for a write, or None if an erasure forbids the write."""
         raise NotImplementedError
 
     def _waiting_writes(self) -> WaitingWrites:

@@ -52,6 +52,10 @@ class Invocation(Protocol):
     def is_cancelled(self) -> bool:
         """Whether the invocation's turn was given up."""
 
+    @property
+    def is_erased(self) -> bool:
+        """Whether the actor was erased while the turn's method was running."""
+
 
 class DetachedInvocation(NamedTuple):
     """The `Invocation` of a run, of a step, or of a turn that has ended. It does not refer to the
@@ -67,3 +71,4 @@ class DetachedInvocation(NamedTuple):
     active_timers: Mapping[str, ActiveTimer] = {}
     instance: Any = None
     is_cancelled: bool = False
+    is_erased: bool = False

@@ -49,7 +49,7 @@ def stop(turns: Turns, call: Turn) -> None:
         actor.was_erased = FOR_ERASURE.encode() in call.payload
         if actor.was_erased:
             turns.recorder.record_erased(actor, _unanswered_keys(turns, actor))
-            _fence_steps(turns, actor)
+            _fence_work(turns, actor)
             actor.dropped_until = max(actor.dropped_until, actor.slot.cursor)
         placeholders = _take_placeholders(actor)  # their calls may arrive after the deletion
         _clear(turns, actor)
@@ -94,8 +94,12 @@ def _restart_step(turns: Turns, actor: Actor, run_id: str, name: str) -> int:
     return turns.runs.steps.restart(actor.run, name)
 
 
-def _fence_steps(turns: Turns, actor: Actor) -> None:
-    """Keep an actor's steps from writing. This precedes their stop, which runs `finally` blocks."""
+def _fence_work(turns: Turns, actor: Actor) -> None:
+    """Keep an actor's methods and steps from writing. This precedes their stop, which runs
+    `finally` blocks."""
+    for turn in (*actor.slot.running, *turns.abandoned):
+        if turn.actor.key == actor.key:
+            turn.is_erased = True
     running = () if actor.run is None else actor.run.attempts
     for attempt in (*running, *turns.runs.steps.stopped.of_actor(actor.key)):
         attempt.is_erased = True

@@ -19,13 +19,13 @@ from paxos_ray.client.home import AtHome
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.durable.calling.context_base import CallingStep
+from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
-from paxos_ray.durable.workflow_contexts.erased_writes import without_data
 from paxos_ray.durable.workflows.failed_children import FailedChildren
 from paxos_ray.durable.workflows.journal import (
     Version,

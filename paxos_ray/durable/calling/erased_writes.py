@@ -1,4 +1,4 @@
-"""Decides which writes a step may still send after its actor was erased.
+"""Decides which writes a step or method may still send after its actor was erased.
 
 The step must store no more data. But its locks, permits and queue items belong to its host's
 session, which outlives the step, so other work would wait forever if it could not return them.
