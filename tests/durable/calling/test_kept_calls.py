@@ -213,7 +213,7 @@ def test_nothing_depends_on_the_calls_before_a_forced_deletion(
     cart.checkout.start()
     cart.read()
     carts.cancel("no actor")
-    monkeypatch.setattr(program._client.callers["carts"]._calls, "flush", lambda now: None)
+    monkeypatch.setattr(program._client.callers["carts"]._calls, "flush", lambda *_: None)
     kill(island)
     carts.delete(KEY, force=True)
     carts[KEY].add.send("new")

@@ -95,7 +95,7 @@ def keep_waiting(method, pool):
 def cut_off(island, monkeypatch):
     """A context in which a client sends nothing to hosts."""
     with monkeypatch.context() as patch:
-        patch.setattr(calls_of(island), "flush", lambda now: None)
+        patch.setattr(calls_of(island), "flush", lambda *_: None)
         yield
 
 
