@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
+from itertools import cycle
 from secrets import token_hex
 from typing import Any
 
@@ -16,6 +17,7 @@ from benchmarks.peers.system import PATIENCE_S
 NAME = "benchmark"
 LARGE_BYTES = 100_000
 WARM_UP_S = 0.5
+STORED_ACTORS = 500
 
 _PUT_LARGE = b"\x0a\x05large\x12\xa0\x8d\x06" + bytes(LARGE_BYTES)  # the length is a varint
 
@@ -58,6 +60,12 @@ def deploy(address: str) -> None:
     island = paxos_ray.attach(NAME)
     accounts = island.actors("accounts", Account, hosts=1, ray_options=options, progress=False)
     accounts[0].job()
+    # A query for a new key would create the actor, so first queries use stored, evicted ones.
+    stored = island.actors(
+        "stored", Account, hosts=1, idle_s=0.01, ray_options=options, progress=False
+    )
+    for response in [stored[key].deposit.remote() for key in range(STORED_ACTORS)]:
+        response.result()
 
 
 def _use_all_slots(accounts: Any) -> None:
@@ -72,12 +80,14 @@ def time_island(kind: str, threads: int, seconds: float) -> list[float]:
     counter = island.counter(NAME)
     values = island.map("values")
     accounts = island.actors("accounts")
+    stored = island.actors("stored")
+    stored_keys = cycle(range(STORED_ACTORS))
     calls: dict[str, Callable[[], object]] = {
         "write": counter.increment,
         "read": counter.value,
         "large": lambda: values.put("large", bytes(LARGE_BYTES)),
         "call": lambda: accounts[token_hex(8)].deposit(),
-        "query": lambda: accounts[token_hex(8)].read(),
+        "query": lambda: stored[next(stored_keys)].read(),
         "start": lambda: accounts[token_hex(8)].job.start().result(),
         "run": lambda: accounts[token_hex(8)].job(),
     }

@@ -28,7 +28,7 @@ from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.parked_calls import ParkedCalls
 from paxos_ray.durable.calling.pending_calls import Call, PendingCalls
 from paxos_ray.durable.calling.port import ClientPort
-from paxos_ray.durable.calling.run_waiting import ended_run, reply_in, taken_run
+from paxos_ray.durable.calling.run_waiting import announced_reply, ended_run, reply_in, taken_run
 from paxos_ray.durable.calling.shares import Shares
 from paxos_ray.durable.calling.waiters import Blocking, Waiter, finish
 from paxos_ray.durable.calling.worker_reads import read_from_worker
@@ -290,7 +290,10 @@ class ActorCaller:
     async def _await_run(self, response: Response[Any], key: str, id: str) -> None:
         self.run_keys[response] = key
         try:
-            reply = reply_in(await self._ended_run(response, RunName(self._name, key, id)))
+            name = RunName(self._name, key, id)
+            is_new = id.startswith(f"{self._calls.caller_id}-")  # a keyed call may find an old run
+            reply = await announced_reply(self._client, name) if is_new else b""
+            reply = reply or reply_in(await self._ended_run(response, name))
             if content_of(reply) is None:
                 self._deliver(response, reply)
             else:

@@ -7,6 +7,7 @@ turn until the answer has ended that wait and advanced it again.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from functools import partial
 from sys import maxsize
 
@@ -35,25 +36,45 @@ from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
 
 
 class ActorReads:
-    """The reads for the actors of a host's `turns`."""
+    """The reads for the actors of a host's `turns`. `queries` names its query methods."""
 
-    def __init__(self, turns: TurnControl, store: StoreClient, runs: Runs) -> None:
+    def __init__(
+        self, turns: TurnControl, store: StoreClient, runs: Runs, queries: Collection[str]
+    ) -> None:
+        # A live query also reads the slot's messages, so it must be confirmed after that.
+        self._plain_queries = frozenset(queries).difference(runs.live.names)
         self._turns = turns
         self._store = store
         self._runs = runs
 
     def load_state(self, actor: Actor, is_urgent: bool, first: Turn | None = None) -> None:
         """Read an actor's state. Unless that `is_urgent`, it waits for room in the cache. If the
-        actor's `first` turn starts a run, the same read looks that up, which saves a round trip."""
+        actor's `first` turn starts a run, the same read looks that up. If it is a query, the same
+        read confirms it. That turn may be provisional: see `Turns.preload`."""
         actor.begin_wait(Wait.STATE)
         if first is not None and self._runs.starts.can_look_ahead(first):
             self._store.load_start(actor, first.run_id, partial(self._on_start, first))
+        elif first is not None and first.method in self._plain_queries:
+            self._store.check_owner(actor.slot)
+            self._store.load_state(actor, partial(self._on_state_for_query, first))
         else:
             self._store.load_state(actor, partial(self._on_state, actor))
         if is_urgent:
             self._store.hurry(actor.key)
 
+    def _on_state_for_query(self, query: Turn, stored: LoadedActor | None) -> None:
+        """Rule "confirmed queries". The read started after this query arrived, which may not be
+        true of the queries behind it. If the query has to wait, its state could be evicted and
+        loaded again in another epoch, so it is confirmed only if it starts now."""
+        actor = query.actor
+        turn = _first_in_queue(query)
+        self._on_state(actor, stored)
+        if turn is not None and turn not in actor.queue:
+            turn.is_confirmed = self._store.is_confirmed(actor.slot)
+
     def _on_start(self, turn: Turn, loaded: LoadedStart) -> None:
+        if turn.stream is not None:
+            turn = _first_in_queue(turn) or turn
         # The answer about the run is offered only while `_on_state` advances the actor. If the turn
         # cannot use it at once, it may become stale, so the turn reads again later.
         read_ahead = self._runs.starts.read_ahead
@@ -120,6 +141,14 @@ class ActorReads:
         actor.dropped_until = page.last_message or 0
         deletion.method = DELETE  # the rest is an ordinary deletion
         self._turns.advance(actor)
+
+
+def _first_in_queue(call: Turn) -> Turn | None:
+    """Return the first turn in the actor's queue if it is for the same call."""
+    queue = call.actor.queue
+    if queue and queue[0].stream is call.stream and queue[0].number == call.number:
+        return queue[0]
+    return None
 
 
 def _outcome_for_key(keyed: Keyed, answer: StoredResult | bool | None) -> Outcome | None:

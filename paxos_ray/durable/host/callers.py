@@ -156,6 +156,8 @@ class Callers:
             # Any other copy is of a call in progress, whose reply is still to come.
         if part.last_message > slot.cursor:
             self._mail.read_until(slot, part.last_message)
+        if not stream.loaded and stream.next in stream.arrived:
+            self._turns.preload(stream, stream.arrived[stream.next])
         self.admit(stream)
 
     def _take_note(self, stream: Stream, note: WireCall) -> None:

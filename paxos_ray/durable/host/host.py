@@ -39,7 +39,8 @@ These rules make each call and message change its actor exactly once. Comments c
   they have run. If a call is lost all the same, the messages behind it die.
 - *Late eviction.* An actor stays in memory until its turns are committed.
 - *Confirmed queries.* A query is answered after the earlier commits of its actor, and after a later
-  linearizable read has shown that the epoch still holds.
+  linearizable read has shown that the epoch still holds. If the query loads its actor, that read
+  can show it.
 - *Consistent items.* A turn reads the items of collections from the store only after the earlier
   commits of its actor, and only in its own epoch. A query that later turns have overtaken runs
   again.

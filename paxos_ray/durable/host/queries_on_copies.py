@@ -111,6 +111,7 @@ class QueriesOnCopies:
                 instance=None,
                 task=None,
                 timed_from=inf,
+                is_confirmed=False,
                 was_overtaken=True,
             )
         )

@@ -21,6 +21,7 @@ from contextvars import ContextVar
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.live_iterator import limit_of
@@ -97,7 +98,7 @@ class Run(Identified, Generic[R]):
     latest 100 failed runs, or fewer once the group's timers have 10,000 of them. A run that
     was retried still counts among these."""
 
-    __slots__ = ("_actor", "_client", "_owner", "group", "id", "key")
+    __slots__ = ("_actor", "_client", "_new_until", "_owner", "group", "id", "key")
 
     def __init__(self, client: Client, group: str, key: ActorKey, id: str) -> None:
         self._client = client
@@ -108,6 +109,7 @@ class Run(Identified, Generic[R]):
         # The run whose code makes or loads this handle, if any. The store must learn when that run
         # gets this one's error, even in a thread that lacks its context: rule "delivered errors".
         self._owner = current_parent(client.island)
+        self._new_until = 0.0  # see `StartResponse.new_for_s`
 
     def __repr__(self) -> str:
         return f"Run({self.id!r} of {self.group}[{self.key!r}])"
@@ -513,7 +515,8 @@ class Run(Identified, Generic[R]):
 
     def _end_wait(self, timeout_s: Duration | None) -> EndWait:
         name = RunName(self.group, self._actor, self.id)
-        return EndWait(self._client, name, self, self._owner, timeout_s)
+        is_new = real_time.monotonic() < self._new_until
+        return EndWait(self._client, name, self, self._owner, timeout_s, is_new)
 
     def _family(self, most: int = maxsize) -> Family:
         return finish(self._blocking.family(most))

@@ -59,7 +59,7 @@ class EndWait:
     """One wait for the end of the run with this `name`. Its `handle` stands for it in errors, and
     `owner` is as in `RunRequests`. The methods are described in `Run`."""
 
-    __slots__ = ("_client", "_handle", "_limit_s", "_name", "_owner")
+    __slots__ = ("_client", "_handle", "_is_new", "_limit_s", "_name", "_owner")
 
     def __init__(
         self,
@@ -68,7 +68,9 @@ class EndWait:
         handle: object,
         owner: Parent | None,
         timeout_s: Duration | None,
+        is_new: bool,
     ) -> None:
+        self._is_new = is_new  # see `announced_reply`
         self._client = client
         self._name = name
         self._handle = handle
@@ -138,7 +140,8 @@ class EndWait:
             actor = ActorName(self._name.group, self._name.key)
             step._note_call(client.island, actor, as_call)
         is_for_step = self._owner is not None or is_in_step()
-        reply = submit_wait(client, self._name, reply_of(client, self._name, is_for_step, step))
+        waiting = reply_of(client, self._name, is_for_step, step, self._is_new)
+        reply = submit_wait(client, self._name, waiting)
         if program_waits.is_recording:
             note_program_wait(client, self._name, reply)
         as_call.when_done(reply.cancel)

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import AtHome
 from paxos_ray.client.interfaces import ArgumentFailed
@@ -90,12 +91,14 @@ class StartResponse(Response[Run[Any]]):
     """The response to a start. A run that was refused leaves no trace on the island, so this logs
     its error if it is dropped before it `is_read`."""
 
-    __slots__ = ("_run", "is_read", "overdue_check")
+    __slots__ = ("_run", "is_read", "new_for_s", "overdue_check")
 
     def __init__(self, run: Run[Any], weight: int) -> None:
         super().__init__(weight)
         self._run = run
         self.is_read = False
+        self.new_for_s = 0.0
+        """For this long after the response, a wait for the result uses `announced_reply`."""
         self.overdue_check: Response[None] | None = None
 
     def __del__(self) -> None:
@@ -120,6 +123,8 @@ class StartResponse(Response[Run[Any]]):
         join, the `value` is the id of the run that the store chose."""
         if type(value) is str:
             self._run.id = value
+        if self.new_for_s:
+            self._run._new_until = real_time.monotonic() + self.new_for_s  # noqa: SLF001
         super().set_result(self._run)
 
 
@@ -214,6 +219,9 @@ class RunStarter(NamedTuple):
                 self._sample_overdue(id)
             response.set_result(run)
             return response
+        has_random_id = self.options.run_id is None and current_context.get() is None
+        if has_random_id and key is None and not self.options.joins:
+            response.new_for_s = client.link.round_trip_s  # too soon for the run to be deleted
         await self._post(waiter, self._with_key(start, key, digest), response, loan)
         if sharing is not None:  # only a run that exists can keep values
             try:

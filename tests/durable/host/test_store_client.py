@@ -58,3 +58,17 @@ def test_only_a_fresh_event_replaces_the_read_of_a_start(change: dict, is_used: 
     store.on_new_actor(slot, event._replace(**change))
     store.flush(0, 0)
     assert (len(answers), len(reads)) == (is_used, not is_used)
+
+
+def test_an_owner_check_confirms_only_its_own_read() -> None:
+    reads, confirmed = [], []
+    island = SimpleNamespace(read=lambda query, done: reads.append(done))
+    store = StoreClient("carts", "host", island, *[lambda *_: None] * 3)
+    slot = Slot(0, 2, 0, 0, {})
+    store.check_owner(slot)
+    for key in ("fits", "does not fit"):
+        store.load_state(Actor(key, slot), lambda _: confirmed.append(store.is_confirmed(slot)))
+    for answers in ([("host", 2), None], [None]):
+        store.flush(0, 0)
+        reads.pop()(answers, None)
+    assert confirmed == [True, False]
