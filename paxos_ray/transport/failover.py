@@ -41,6 +41,10 @@ LOOKUP_INTERVAL_S = 2.0
 """How often Ray is asked for the deputy until it is known. This is done in advance, as Ray's
 control service may be away when the deputy is needed."""
 
+QUICK_LOOKUPS = 40
+QUICK_LOOKUP_INTERVAL_S = 0.25
+"""The first lookups are more frequent, because a new island's deputy appears within seconds."""
+
 
 class Failover:
     """The relay of one client. Used by one thread, except for `relay`, which any thread may
@@ -54,7 +58,8 @@ class Failover:
         """The deputy, once it is known."""
         self._deputy_suspected = False  # the known deputy did not help: there may be a new one
         self._lookup_thread: threading.Thread | None = None
-        self._looked_up_at = float("-inf")
+        self._next_lookup_at = float("-inf")
+        self._lookups = 0
         self._check: Future[Any] | None = None
         self._checked_at = 0.0
         self._answered_at = 0.0
@@ -79,7 +84,7 @@ class Failover:
     def _choose_relay(self, silent_s: float, lost: bool) -> bool:
         now = time.monotonic()
         needs_deputy = self.deputy is None or self._deputy_suspected
-        if needs_deputy and now - self._looked_up_at >= LOOKUP_INTERVAL_S:
+        if needs_deputy and now >= self._next_lookup_at:
             self._start_lookup(now)
         if silent_s < CHECK_AFTER_S:
             self._patience.succeeded(silent_s, now)
@@ -127,7 +132,9 @@ class Failover:
     def _start_lookup(self, now: float) -> None:
         """Ask Ray for the deputy in a background thread: Ray's control service may be silent, too,
         and must not keep the client from calling a live coordinator."""
-        self._looked_up_at = now
+        self._lookups += 1
+        is_quick = self.deputy is None and self._lookups <= QUICK_LOOKUPS
+        self._next_lookup_at = now + (QUICK_LOOKUP_INTERVAL_S if is_quick else LOOKUP_INTERVAL_S)
         if self._lookup_thread is None or not self._lookup_thread.is_alive():
             name = f"paxos_ray client of {self._island}: deputy"
             self._lookup_thread = threading.Thread(target=self._find_deputy, name=name, daemon=True)

@@ -7,6 +7,7 @@ advance.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -63,6 +64,7 @@ class RelayLines:
         self._connected = connected
         self.node_probe = RelayNodeProbe()
         self._checked_at = float("-inf")
+        self._deputy_found = asyncio.Event()
 
     async def keep(self, on_lost: Callable[[], None]) -> None:
         """Keep both lines open. Calls `on_lost` when the coordinator seems to have ended."""
@@ -109,7 +111,10 @@ class RelayLines:
         while self._connected():
             deputy = self._failover().deputy
             if deputy is None:
-                await asyncio.sleep(POLL_INTERVAL_S)
+                self._deputy_found.clear()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_INTERVAL_S):
+                        await self._deputy_found.wait()
                 continue
             try:
                 await deputy.keep_line(_ToRelay(self, deputy, _deputy_report, backoff, on_closed))
@@ -131,7 +136,10 @@ class RelayLines:
             self._checked_at = time.monotonic()
             _check_line(failover.relay, _coordinator_report if at_coordinator else _deputy_report)
         self.node_probe.refresh(failover.relay.line)
-        if at_coordinator and failover.deputy is not None:
+        if failover.deputy is None:
+            return
+        self._deputy_found.set()  # the node probe needs a line to the deputy
+        if at_coordinator:
             self.node_probe.check(failover.coordinator.line, failover.deputy.line)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -90,6 +90,22 @@ def test_appointing_a_deputy_is_retried_until_it_succeeds(monkeypatch: pytest.Mo
         await close(started._router)
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("node", "is_delayed"), [("there", False), ("here", True), (None, True)])
+def test_a_new_island_delays_its_deputy_only_without_a_second_node(
+    node: str | None, is_delayed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sleep = AsyncMock()
+    monkeypatch.setattr(coordinator_module, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(deputy_module, "inform", AsyncMock(return_value=False))
+    founder = Mock(_is_new=True, _appointed=AsyncMock())
+    founder._membership.nodes.here = "here"
+    founder._relays.deputy_node.return_value = node
+    asyncio.run(Coordinator._appoint(founder))
+    delays_s = [call.args[0] for call in sleep.await_args_list]
+    assert (coordinator_module.DEPUTY_DELAY_S in delays_s) == is_delayed
+    founder._appointed.assert_awaited_once()
 
 
 async def sweeps_of_a_coordinator(sweep: Any) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import uuid
 from concurrent.futures import Future
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -132,6 +133,17 @@ def test_the_deputy_is_found_before_ray_s_control_service_fails(
     monkeypatch.setattr(failover.ray, "get_actor", None)
     assert scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.deputy
+
+
+def test_lookups_of_a_missing_deputy_start_quickly_and_back_off(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    times: list[float] = []
+    monkeypatch.setattr(scene.failover, "_find_deputy", lambda: times.append(scene.now))
+    for _ in range(170):
+        scene.choose_relay(0.0)
+    intervals_s = [later - earlier for earlier, later in pairwise(times)]
+    assert intervals_s == pytest.approx([0.25] * 40 + [2.0] * 2, abs=0.11)
 
 
 def test_a_client_does_not_wait_while_ray_looks_for_the_deputy(

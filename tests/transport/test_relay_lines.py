@@ -101,6 +101,28 @@ class ServingRelay(Peer):
         return DeputyReport((), self.address)
 
 
+def test_the_line_to_a_new_deputy_opens_without_waiting_for_a_poll(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(relay_lines, "POLL_INTERVAL_S", 3_600.0)
+
+    async def scenario() -> None:
+        coordinator, deputy = [await ServingRelay().start() for _ in range(2)]
+        failover: Any = SimpleNamespace(coordinator=coordinator, relay=coordinator, deputy=None)
+        lines = RelayLines(lambda: failover, lambda: True)
+        keeping = asyncio.create_task(lines.keep(lambda: None))
+        await until_async(lambda: coordinator.line)
+        failover.deputy = deputy
+        lines.check(0.0)
+        await until_async(lambda: deputy.line)
+        keeping.cancel()
+        await until_async(lambda: not coordinator.server.lines and not deputy.server.lines)
+        coordinator.server.close()
+        deputy.server.close()
+
+    asyncio.run(scenario())
+
+
 def test_lines_follow_the_relays_and_a_lost_coordinator_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
