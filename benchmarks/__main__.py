@@ -437,14 +437,20 @@ def size(
 
 
 @app.command()
-def failover(json: Json = None, faults: int = 10, loaded: bool = False) -> None:
+def failover(
+    json: Json = None, faults: int = 10, only: str = "", busy: int = 0, age_s: float = 2.0
+) -> None:
     """Pauses when a leader or its node is lost, on a cluster of network namespaces. Needs root.
 
-    With `--loaded`, other processes keep all CPUs busy meanwhile."""
-    from benchmarks.failover import measure
+    `--only` selects faults, separated by commas: killed, frozen, cut, and cut_new, which comes
+    `--age-s` seconds after a launch. `--busy` processes compete for the CPUs meanwhile."""
+    from benchmarks.failover import KINDS, measure
 
+    kinds = only.split(",") if only else list(KINDS)
+    if not set(kinds) <= set(KINDS):
+        raise typer.BadParameter(f"choose from {', '.join(KINDS)}", param_hint="--only")
     console = Console(file=sys.stdout)
-    _finish(measure(console, faults, loaded), console, json)
+    _finish(measure(console, kinds, faults, busy, age_s), console, json)
 
 
 @app.command()

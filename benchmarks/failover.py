@@ -10,7 +10,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 
 from rich.console import Console
 
@@ -24,6 +24,7 @@ from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
 
+KINDS = ("killed", "frozen", "cut", "cut_new")
 NODES = 5
 CITIZENS = 3
 EACH = (
@@ -64,27 +65,25 @@ def pause_ms(fault: float) -> float:
     return 1e3 * max(end - max(start, fault) for start, end in list(_times) if end > fault)
 
 
-def measure(console: Console, faults: int, loaded: bool) -> Report:
-    """Measure the pauses of this many `faults` of each kind. With `loaded`, all CPUs are busy."""
+def measure(console: Console, kinds: Sequence[str], faults: int, busy: int, age_s: float) -> Report:
+    """Measure this many `faults` of each of the `kinds`, while `busy` processes compute. The kind
+    `cut_new` cuts off the leader's node `age_s` seconds after a launch."""
     report = Report()
-    with Cluster.up(NODES) as cluster, spinning((os.cpu_count() or 1) if loaded else 0):
+    with Cluster.up(NODES) as cluster, spinning(busy):
         user = cluster.client(HEAD)
         governments = 0
-        for kind, break_it in (
-            ("killed", _kill),
-            ("frozen", _freeze),
-            ("cut", _cut),
-        ):
+        for kind in kinds:
             pauses: list[float] = []
             while len(pauses) < faults:
+                cluster.restore()
                 user.call(work.launch, NAME, CITIZENS)
-                user.call(begin)
-                user.call(pause_ms, time.monotonic())  # now the client looks for the deputy
-                time.sleep(0 if break_it is _kill else 2 * WINDOW_S)  # see `AnswerTimes`
-                for _ in range(min(EACH, faults - len(pauses))):
-                    pauses.append(_pause(cluster, user, break_it))
-                    line = f"{kind}: {len(pauses)} of {faults}: {pauses[-1]:.0f} ms"
-                    console.print(line, highlight=False)
+                if kind == "cut_new":
+                    pauses.append(_pause(cluster, user, _cut, age_s))
+                else:
+                    pauses += _settled_pauses(cluster, user, kind, min(EACH, faults - len(pauses)))
+                listed = ", ".join(f"{pause:.0f}" for pause in pauses)
+                load = os.getloadavg()[0]
+                console.print(f"{kind}: {listed} ms (load average {load:.1f})", highlight=False)
                 governments += len(user.call(work.status, NAME).governments)
                 user.call(work.shutdown, NAME)
             report.figures[f"failover.{kind}_ms"] = pauses
@@ -92,15 +91,26 @@ def measure(console: Console, faults: int, loaded: bool) -> Report:
     return report
 
 
+def _settled_pauses(cluster: Cluster, user: Client, kind: str, faults: int) -> Iterator[float]:
+    break_it = {"killed": _kill, "frozen": _freeze, "cut": _cut}[kind]
+    user.call(begin)
+    user.call(pause_ms, time.monotonic())  # now the client looks for the deputy
+    time.sleep(0 if break_it is _kill else 2 * WINDOW_S)  # see `AnswerTimes`
+    delay_s = DEPUTY_IDLE_TIMEOUT_S + 2 if break_it is _cut else 0.5  # until the deputy is idle
+    for _ in range(faults):
+        cluster.restore()
+        yield _pause(cluster, user, break_it, delay_s)
+
+
 def _pause(
-    cluster: Cluster, user: Client, break_it: Callable[[Cluster, Client], Callable[[], None]]
+    cluster: Cluster,
+    user: Client,
+    break_it: Callable[[Cluster, Client], Callable[[], None]],
+    delay_s: float,
 ) -> float:
-    cluster.restore()
     user.call(work.await_status, NAME, work.is_near)
     user.call(begin)
-    time.sleep(
-        DEPUTY_IDLE_TIMEOUT_S + 2 if break_it is _cut else 0.5
-    )  # until the deputy is idle again
+    time.sleep(delay_s)
     mend = break_it(cluster, user)
     fault = time.monotonic()
     try:

@@ -218,6 +218,7 @@ TARGETS = {
         Target("failover.killed_ms", "leader's process killed → pause, median", "ms", 60, True),
         Target("failover.frozen_ms", "leader's process frozen, the same", "ms", 250, True),
         Target("failover.cut_ms", "node of leader and coordinator cut off", "ms", 250, True),
+        Target("failover.cut_new_ms", "the same, just after a launch", "ms", 250, True),
     )
 }
 
