@@ -251,3 +251,19 @@ def test_a_night_that_came_early_runs_exactly_once(island, jobs, catch_up):
     move_clock(island, -DAY)
     island.advance(2 * DAY)
     assert [time.day for time in jobs["a"].read()] == [26, 27]
+
+
+@pytest.mark.parametrize("policy", [None, 7, "fixed period"])
+@pytest.mark.parametrize("elapsed_hours", [0, 1])
+def test_a_clock_that_was_briefly_behind_repeats_nothing(island, jobs, policy, elapsed_hours):
+    if policy == "fixed period":
+        jobs["a"].repeat(HOUR)
+    else:
+        jobs["a"].schedule(HOURLY, catch_up=policy)
+    island.advance(5 * HOUR)
+    for _ in range(2):
+        move_clock(island, -DAY)
+    move_clock(island, 2 * DAY + elapsed_hours * HOUR)
+    island.advance((2 - elapsed_hours) * HOUR)
+    assert hours(jobs["a"].read()) == [1, 2, 3, 4, 5, 6, 7]
+    assert not timer_of(jobs).skipped

@@ -38,6 +38,8 @@ class TimerHistory(NamedTuple):
     """The time of a schedule's last firing, or of a fixed period's first. 0 if there was none."""
     skipped: bytes = b""
     """The latest times that a schedule skipped, from `pack_times`."""
+    reached_ms: int = 0
+    """The time up to which it had fired or skipped before the clock was set back, or 0."""
 
 
 def pack_times(times_ms: Iterable[int]) -> bytes:

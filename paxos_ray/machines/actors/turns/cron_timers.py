@@ -66,10 +66,18 @@ class CronTimers:
         """Withdraw a next time that is based on a wrong clock. Returns the question to send, or
         None if that time has already fired, so that a question follows anyway."""
         fired_ms = self._histories.discard_future(name, now_ms).fired_ms
-        timer = self._wall_timers[name]
-        if timer.due >= PARKED_MS:
+        if self._wall_timers[name].due >= PARKED_MS:
             return None
         after_ms = fired_ms if now_ms < fired_ms <= now_ms + CLOCK_TOLERANCE_MS else now_ms
+        return self._ask_again(name, after_ms, fired_ms)
+
+    def restore(self, name: TimerName) -> Delivery:
+        """Undo `rewind`. Returns the question for the time after the one that was reached."""
+        reached_ms = self._histories.get(name).reached_ms
+        return self._ask_again(name, after_ms=reached_ms, fired_ms=reached_ms)
+
+    def _ask_again(self, name: TimerName, after_ms: int, fired_ms: int) -> Delivery:
+        timer = self._wall_timers[name]
         self._wall_timers.set(name, after_ms + PARKED_MS, PARKED_MS, *timer.call)
         self._histories.note_question(name, after_ms, fired_ms)
         payload = Question(after_ms, self._crons[name].packed).pack()

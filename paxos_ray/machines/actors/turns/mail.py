@@ -286,7 +286,11 @@ class ActorMail:
                     break
                 (key, id), timer = timers.take(now)
                 call = timer.call
-                has_period = timers is self._wall_timers and timer.every not in (None, PARKED_MS)
+                repeats = timers is self._wall_timers and timer.every is not None
+                if repeats and self._histories.is_repetition((key, id), due, now):
+                    self._restore(context, (key, id), now)
+                    continue
+                has_period = repeats and timer.every != PARKED_MS
                 if has_period and context.level >= Feature.MISSED_SCHEDULES:
                     self._histories.note_period((key, id), due, now)
                 if id < 0:  # a delayed message, which was counted when it was sent
@@ -315,6 +319,14 @@ class ActorMail:
                 self._histories.rewind_period(name, now_ms)
             elif (question := self._cron.rewind(name, now_ms)) is not None:
                 self._fire(context, name, question, self._cron.question_mark(name))
+
+    def _restore(self, context: Context, name: TimerName, now_ms: int) -> None:
+        """Undo `_rewind` for one timer, because the clock has returned to its former time."""
+        if self._cron.get(name) is None:
+            self._histories.restore_period(name, now_ms)
+        else:
+            question = self._cron.restore(name)
+            self._fire(context, name, question, self._cron.question_mark(name))
 
     def skipped_times(self, key: str) -> dict[str, bytes]:
         """The packed times that an actor's schedules skipped, by timer name."""

@@ -5,6 +5,10 @@ is then corrected, the timer would be silent for a day. So the store records eac
 a timer again when the clock is more than `CLOCK_TOLERANCE_MS` behind it. A smaller correction, such
 as the skew between two leaders, only delays the timer, so nothing fires twice.
 
+The step back may itself be the error, as when a machine boots with an old time. So the store also
+records how far the timer had come. If the clock jumps forward past that point, the times before it
+were not missed, and the timer continues from there.
+
 A timer from an earlier feature level gets its row when it next fires.
 """
 
@@ -14,6 +18,7 @@ from typing import Final
 
 from paxos_ray.machines.actors.schema.cron_rows import (
     MAX_SKIPPED,
+    PARKED_MS,
     TimerHistory,
     TimerName,
     pack_times,
@@ -22,6 +27,8 @@ from paxos_ray.machines.actors.schema.cron_rows import (
 from paxos_ray.machines.actors.tables import Tables
 
 CLOCK_TOLERANCE_MS: Final = 300_000
+
+_JUMP_MS: Final = 60_000  # a timer that is this late did not reach its time on a running clock
 
 
 class TimerHistories:
@@ -50,7 +57,8 @@ class TimerHistories:
 
     def note_question(self, name: TimerName, reading_ms: int, fired_ms: int) -> None:
         """A host is asked for the time that follows a schedule's firing."""
-        self._histories.put(name, TimerHistory(reading_ms, False, fired_ms, self.get(name).skipped))
+        history = self.get(name)._replace(reading_ms=reading_ms, fired_ms=fired_ms)
+        self._histories.put(name, history._replace(is_planned=False))
 
     def note_skipped(self, name: TimerName, packed: bytes) -> None:
         """Add skipped times to a schedule's history, which keeps only the latest."""
@@ -60,7 +68,12 @@ class TimerHistories:
 
     def note_period(self, name: TimerName, due_ms: int, now_ms: int) -> None:
         """A timer with a fixed period fired, and has its next time."""
-        self._histories.put(name, TimerHistory(now_ms, True, self.get(name).fired_ms or due_ms))
+        history = self.get(name)._replace(reading_ms=now_ms, is_planned=True)
+        self._histories.put(name, history._replace(fired_ms=history.fired_ms or due_ms))
+
+    def is_repetition(self, name: TimerName, due_ms: int, now_ms: int) -> bool:
+        """Whether a timer is due only because the clock was set back and then jumped forward."""
+        return now_ms - due_ms >= _JUMP_MS and due_ms <= self.get(name).reached_ms <= now_ms
 
     def forget(self, name: TimerName) -> None:
         """Remove a timer's history."""
@@ -79,7 +92,9 @@ class TimerHistories:
         if history.fired_ms > now_ms and history.fired_ms in skipped:  # so it can still run
             history = history._replace(fired_ms=0)
         past = pack_times([time_ms for time_ms in skipped if time_ms <= now_ms])
-        history = history._replace(is_planned=False, skipped=past)
+        reached_ms = min(history.reading_ms, self._wall_timers[name].due % PARKED_MS - 1)
+        reached_ms = max(reached_ms, history.reached_ms)
+        history = history._replace(is_planned=False, skipped=past, reached_ms=reached_ms)
         self._histories.put(name, history)
         return history
 
@@ -91,3 +106,12 @@ class TimerHistories:
         periods = (timer.due - max(now_ms, history.fired_ms) - 1) // timer.every
         if periods > 1:  # a single time that fired early is not repeated
             self._wall_timers.set(name, timer.due - periods * timer.every, timer.every, *timer.call)
+
+    def restore_period(self, name: TimerName, now_ms: int) -> None:
+        """Undo `rewind_period`: move a timer to its first time after the one it had reached."""
+        timer = self._wall_timers[name]
+        assert timer.every is not None
+        periods = (timer.due - self.get(name).reached_ms - 1) // timer.every
+        due_ms = timer.due - periods * timer.every
+        self._wall_timers.set(name, due_ms, timer.every, *timer.call)
+        self.note_period(name, due_ms, now_ms)
