@@ -14,6 +14,7 @@ from paxos_ray import context, step, workflow
 from paxos_ray.machines.actors.runs import search
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
+from tests.durable.runs import reaches
 
 slow = pytest.mark.slow
 
@@ -249,3 +250,25 @@ def test_an_older_island_rejects_the_option(boxes, monkeypatch):
     with pytest.raises(paxos_ray.UpgradeNeeded):
         joining(boxes["ann"]).start()
     assert not boxes.runs()
+
+
+class Lender(Mailbox):
+    @workflow
+    async def lend(self):
+        await step(joining(context().actors["ann"], in_parents_place=True).start)
+        await context().receive("order")
+
+
+@slow
+def test_a_joined_run_stays_in_its_own_parents_place(island):
+    boxes = island.actors("boxes", Lender, hosts=1)
+    parent = boxes["parent"].lend.start()
+    reaches(parent, "waiting")
+    finish(boxes["joiner"].lend.start())
+    island.actors("boxes", max_runs=1)
+    child = joining(boxes["ann"]).start()
+    child.signal("order", "fail")
+    reaches(child, "failed")
+    child.retry()
+    island.advance(0)
+    assert child.status().state == "failed"  # it ran again although its parent fills the limit

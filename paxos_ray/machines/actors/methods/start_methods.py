@@ -116,6 +116,7 @@ class StartMethods(Kinship):
             name = joined  # from here on, this is a repetition of that run's own start
             number = 0
             large_value = None
+            in_parents_place = in_parents_place and not self._runs.shares_place(joined)
         else:
             number = self._create_run(context, name, method, payload, digest, is_committed)
         if holder:

@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     OFFER,
     RESUME_RUN,
     RUNNING,
+    RunKey,
     RunRecord,
 )
 from paxos_ray.machines.context import Context
@@ -47,6 +48,11 @@ class BlockedRuns(RunTransitions):
             if owner.state in BEGUN and guest.state != FAILED:
                 self.admit(context, [guest.key])
 
+    def shares_place(self, guest: RunKey) -> bool:
+        """Whether a run is the guest of an owner that holds a place now."""
+        owner = self._places.owner_of(guest)
+        return owner is not None and self._has_place(owner)
+
     def wake_waiting(self, context: Context) -> None:
         """Wake the first of the runs and steps for which their limits have room."""
         if not self._tables.fronts_per_limit:
@@ -68,11 +74,13 @@ class BlockedRuns(RunTransitions):
     def _has_guest(self, key: str) -> bool:
         """Whether a run of this actor can use the place of an owner now."""
         for guest, owner in self._places.owners_for(key):
-            found = self.get(owner.key, owner.id)
-            has_place = found is not None and found.number == owner.number and found.state in BEGUN
-            if has_place and not self._has_failed(guest):
+            if self._has_place(owner) and not self._has_failed(guest):
                 return True
         return False
+
+    def _has_place(self, owner: PlaceOwner) -> bool:
+        found = self.get(owner.key, owner.id)
+        return found is not None and found.number == owner.number and found.state in BEGUN
 
     def _actors_of_guests(self, owner: RunRecord) -> list[str]:
         guests = self._places.guests_of(owner.number)

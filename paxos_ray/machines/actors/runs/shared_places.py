@@ -28,6 +28,10 @@ class SharedPlaces:
         """The guests among an actor's runs, each with its owner."""
         return self._owners.items(*span(key))
 
+    def owner_of(self, guest: RunKey) -> PlaceOwner | None:
+        """A run's owner, if it is a guest."""
+        return self._owners.get(guest)
+
     def guests_of(self, owner: int) -> list[RunKey]:
         """The guests of the run with this number."""
         return [guest for _, guest in self._by_owner.items(*span(owner))]
