@@ -413,7 +413,7 @@ def retention(shop: Shop) -> None:
 
 
 def replies(shop: Shop) -> None:
-    """Send a run two requests, and answer one."""
+    """Send a run two requests, and answer one with a large value."""
     store = Store(shop).start()
     store.change("start_run", KEY, "id", "add", b"", b"", True)
     for key in "ab":
@@ -421,10 +421,11 @@ def replies(shop: Shop) -> None:
         asking = NAME, "actors.ask_run", (KEY, "id", request, b"signal", None)
         shop.send(with_key(asking, key, 10_000, b"digest"))
     host, epoch = store.fetch("epoch", SLOT)
-    reply = request_id_for("a", "nonce"), b"reply"
+    reply = request_id_for("a", "nonce"), b"Stored /%b/%b" % (b"a" * 40, b"b" * 40)
     run = RunRow(SLOT, KEY, "id", "add", WAITING, entries=(b"start",), replies=(reply,))
     store.change("commit_turns", host, [(SLOT, epoch, 1)], {"runs": [run.plain()]})
     assert len(shop.replica._objects.messages.stores[NAME]._tables.open_requests) == 1
+    assert "reply values" in shop.replica._objects.messages.stores[NAME].snapshot()
 
 
 def signal_keys(shop: Shop) -> None:

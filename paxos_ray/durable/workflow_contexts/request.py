@@ -51,7 +51,8 @@ class RunRequest:
         """Answer the request, so that `Run.ask` returns a copy of `value`.
 
         Args:
-            value: Any value that can be pickled in at most 1 MiB. Defaults to None.
+            value: Any value that can be pickled in at most 1 MiB. Defaults to None. For more data,
+                pass a `Stored`: `continue_as_new` keeps its value until the reply expires.
 
         Raises:
             InvalidArguments: The value cannot be pickled. The request stays open.

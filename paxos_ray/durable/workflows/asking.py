@@ -53,8 +53,9 @@ from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.wire.errors import Overloaded, TimedOut
 from paxos_ray.wire.large_values import Content
 
-_FREED_BYTES: Final = 16 << 10
-"""A larger reply that nobody can ask for again is worth a write that removes it early."""
+_FREED_BYTES: Final = 1 << 10
+"""A larger reply that nobody can ask for again is worth a write that removes it early. So is one
+that would outlast `MIN_REPLY_TTL_MS`: all idempotency keys of an island share one capacity."""
 
 
 class StepWait(NamedTuple):
@@ -109,7 +110,7 @@ class Asking:
         reply = await self._send(request, packed)
         if reply == NO_REPLY:
             reply = await self._wait(request.idempotency_key)
-        if key is None and len(reply) > _FREED_BYTES:
+        if key is None and (len(reply) > _FREED_BYTES or request.ttl_ms > MIN_REPLY_TTL_MS):
             self._free(request.idempotency_key)
         return reply
 

@@ -45,6 +45,7 @@ from paxos_ray.durable.workflows.reports import (
     read_kept_keys,
     read_status,
 )
+from paxos_ray.durable.workflows.request_names import REQUEST_MARK
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.sending import Message, send_with_turn
 from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of
@@ -65,6 +66,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.actors.starts import recipient_of
 from paxos_ray.machines.context import Context, current_context
+from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
@@ -190,6 +192,8 @@ class RunRequests:
     ) -> None:
         """See `Run.signal`."""
         name = text("a signal's name", name)
+        if name.startswith(REQUEST_MARK):  # the name may come from a URL
+            raise InvalidArguments(f"the signal name {name!r} is reserved for requests: use ask")
         key = IdempotencyKey.checked(idempotency_key, ttl_ms)
         compared = value if compare_by is None else text("compare_by", compare_by)
         caller = ActorCaller.of(self._client, self._name.group)

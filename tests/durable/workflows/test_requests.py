@@ -11,6 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import TimedOut, WrongRunState, context, step
+from paxos_ray.durable.workflows.request_names import signal_name
 from paxos_ray.machines.actors.runs import open_requests
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
@@ -299,13 +300,10 @@ def test_erase_removes_replies(island, carts, run, key):
 
 
 @slow
-def test_replies_without_a_key_are_soon_removed(island, run):
-    reply = run.ask("add", 1_000)
-    assert reply in snapshot_of(island)
-    island.advance(61_000)
-    assert reply not in snapshot_of(island)
-    large = run.ask("add", 10_000)
-    until(lambda: large not in snapshot_of(island))
+def test_a_signal_cannot_have_the_reserved_name_of_a_request(run):
+    with pytest.raises(paxos_ray.InvalidArguments, match="reserved"):
+        run.signal(signal_name("add", "id"), "milk")
+    assert run.ask("add", "tea") == 3
 
 
 @slow

@@ -248,7 +248,13 @@ class CommitMethods(Kinship, ReadChecks):
             self.island.release(context, holder, row.children)
             signals = self._mail.signals(row.key, row.id)
             payloads = chain(row.entries, (payload for _, payload in signals))
-            self.island.values.drop_unused(context, holder, row.children, payloads)
+            kept = list(row.children)
+            if (run := self._runs.get(row.key, row.id)) is not None:
+                requests = self._runs.open_requests(run)
+                requests.answer(context, row.replies)  # while their large values still exist
+                row = row._replace(replies=())
+                kept += requests.values_in_replies(context.stamp)
+            self.island.values.drop_unused(context, holder, kept, payloads)
         self._runs.apply(context, row)
 
     def _has_begun_as_assumed(self, start: RunRow) -> bool:

@@ -15,8 +15,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from paxos_ray.machines.actors.runs.island_services import IslandServices
+from paxos_ray.machines.actors.runs.values import digest_in, stored_keys
 from paxos_ray.machines.actors.schema.erasure_rows import alias_of, is_hashed
-from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH, holder_in, tag_of
 from paxos_ray.machines.actors.schema.request_rows import (
     MIN_REPLY_TTL_MS,
     OpenRequest,
@@ -24,6 +25,7 @@ from paxos_ray.machines.actors.schema.request_rows import (
     key_tag_in,
     reply_topic,
 )
+from paxos_ray.machines.actors.schema.rows import Number
 from paxos_ray.machines.actors.schema.run_rows import (
     MAX_EVENT_REPLY_BYTES,
     RUN_RESULT,
@@ -79,20 +81,53 @@ class OpenRequests:
             self._tables.open_requests.pop(name)
             key = request.idempotency_key
             until = context.stamp + max(request.ttl_ms, MIN_REPLY_TTL_MS)
-            self._island.store_result(self._group, key, until, request.digest, reply)
-            self._island.retain_result(context, self._group, key)
-            self._store_alias(context, key, until)
+            self._store_reply(context, request, reply, until)
             published = reply if len(reply) <= MAX_EVENT_REPLY_BYTES else b""
             event = ResultEvent(reply_topic(key), run.number, run.created_ms, published)
             context.publish(tuple(event), RUN_RESULT)
 
+    def values_in_replies(self, stamp: int) -> list[str]:
+        """Return the digests of the large values in unexpired replies, and forget the others."""
+        digests = []
+        for name, until in list(self._tables.reply_values.items(*span(self._run.number))):
+            _, digest = name
+            if until.value < stamp:
+                self._tables.reply_values.pop(name)
+            else:
+                digests.append(digest)
+        return digests
+
     def clear(self) -> None:
         """Remove all of the run's rows."""
         self._tables.open_requests.clear(*span(self._run.number))
+        self._tables.reply_values.clear(*span(self._run.number))
 
-    def _store_alias(self, context: Context, key: str, until: int) -> None:
-        """Let an erasure find a key that was too long to start with its actor."""
-        if is_hashed(key):
-            alias = alias_of(self._run.key, key)
-            self._island.store_result(self._group, alias, until, b"", b"")
-            self._island.retain_result(context, self._group, alias)
+    def _store_reply(
+        self, context: Context, request: OpenRequest, reply: bytes, until: int
+    ) -> None:
+        island = self._island
+        key = request.idempotency_key
+        # A step that stopped waiting and finished has freed its key, and will not free it again.
+        is_of_step = bool(holder_in(key)) and isinstance(
+            island.stored_result(self._group, key), tuple
+        )
+        results = [(key, request.digest, reply)]
+        if is_hashed(key):  # an erasure must find a key that was too long to start with its actor
+            results.append((alias_of(self._run.key, key), b"", b""))
+        for name, digest, result in results:
+            island.store_result(self._group, name, until, digest, result)
+            if is_of_step:
+                island.retain_result(context, self._group, name)
+        if values := stored_keys(reply):
+            if is_of_step and island.is_open(holder_in(key)):
+                island.values.share(context, holder_in(key)[:RUN_HOLDER_LENGTH], values)
+            else:
+                self._keep_values(values, until)
+
+    def _keep_values(self, keys: Iterable[str], until: int) -> None:
+        """Keep `continue_as_new` from freeing these large values while their reply is stored."""
+        for key in keys:
+            name = self._run.number, digest_in(key)
+            earlier = self._tables.reply_values.get(name)
+            if earlier is None or earlier.value < until:
+                self._tables.reply_values.put(name, Number(until))

@@ -144,7 +144,7 @@ class RunTransitions(RunsBase):
         """A run can neither go on nor be retried any more."""
         self._of_timers.remove(run)
         self._places.remove((run.key, run.id))
-        if self._tables.open_requests.content_bytes:
+        if self._tables.open_requests.content_bytes or self._tables.reply_values.content_bytes:
             self.open_requests(run).clear()
         self.steps.end_run(run.key, run.id, wall_ms(context), keeps_checkpoints=False)
         if run.note == ERASED_NOTE and context.level >= Feature.ERASED_WORK:
