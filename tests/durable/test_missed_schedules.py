@@ -267,3 +267,15 @@ def test_a_clock_that_was_briefly_behind_repeats_nothing(island, jobs, policy, e
     island.advance((2 - elapsed_hours) * HOUR)
     assert hours(jobs["a"].read()) == [1, 2, 3, 4, 5, 6, 7]
     assert not timer_of(jobs).skipped
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"), [(7, 9, [1, 2, 3, 4, 5]), (None, 2, [4, 5]), (7, None, [1])]
+)
+def test_changing_catch_up_keeps_the_missed_times(island, jobs, old, new, expected):
+    jobs["a"].schedule(HOURLY, catch_up=old)
+    jobs["a"].occupy.start(5 * HOUR)
+    jobs["a"].schedule.send(HOURLY, catch_up=new)
+    island.advance(6 * HOUR)
+    assert hours(jobs["a"].read()) == [*expected, 6]
+    assert hours(timer_of(jobs).skipped) == [hour for hour in range(1, 6) if hour not in expected]

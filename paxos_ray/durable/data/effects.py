@@ -36,6 +36,11 @@ class TimerOrder(NamedTuple):
         """The name of an unnamed schedule. Changing only its `catch_up` keeps the name."""
         return f"cron-{self._digest()}"
 
+    def changes_only_catch_up(self, active: ActiveTimer) -> bool:
+        """Whether this schedule is the `active` one with another `catch_up`."""
+        digest, _, _ = str(active.repeats).partition(" ")
+        return digest == self._digest() and active.repeats != self.repeats
+
     def _digest(self) -> str:
         times = Cron.unpack(self.cron)._replace(catch_up=None).pack()
         call = repr((times, self.method)).encode() + self.payload

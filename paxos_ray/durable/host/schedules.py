@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
+from paxos_ray.durable.data.cron import Cron
 from paxos_ray.durable.data.effects import ActiveTimer, FiredTimer, TimerOrder
 from paxos_ray.durable.data.missed_times import Plan
 from paxos_ray.durable.host.slots import Actor, Turn
@@ -45,7 +46,12 @@ class Schedules:
             return
         actor = turn.actor
         fired_ms = scheduled_ms(self._store.group_id, turn.message_id)
-        plan = self._planner.plan(actor.key, timer.name, Question.unpack(turn.payload), fired_ms)
+        question = Question.unpack(turn.payload)
+        active = actor.timers.get(timer.name)
+        if active is not None and active.id == timer.id:  # its `catch_up` may have just changed
+            default = Cron.unpack(question.cron)._replace(catch_up=None).pack()
+            question = question._replace(cron=active.catch_up_cron or default)
+        plan = self._planner.plan(actor.key, timer.name, question, fired_ms)
         if plan is None:
             return
         row = TimerRow(actor.slot.index, actor.key, timer.id, NEXT, plan.next_ms)

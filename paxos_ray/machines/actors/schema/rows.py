@@ -39,6 +39,9 @@ reading on which that time is based, or 0."""
 SKIPPED: Final = 7
 """Records the times that a schedule skipped. The row's payload is from `pack_times`."""
 
+CATCH_UP: Final = 8
+"""Replaces a schedule's packed form with the row's payload, which differs only in `catch_up`."""
+
 USED: Final = 5
 IDLE: Final = 6
 """In place of these, with the id 0: the actor was used, or its host consents to its deletion. See

@@ -57,6 +57,11 @@ class CronTimers:
             offset_ms, _ = context.clock or (0, b"")
             self._histories.note_planned(name, order.every_ms, now_ms=context.stamp + offset_ms)
 
+    def change_catch_up(self, name: TimerName, packed: bytes) -> None:
+        """Apply a `CATCH_UP` row. The schedule keeps its position and its history."""
+        if name in self._crons:
+            self._crons.put(name, (packed,))
+
     def question_mark(self, name: TimerName) -> str:
         """The part of a question's id that names the schedule's last firing, if that is known."""
         fired_ms = self._histories.get(name).fired_ms

@@ -16,6 +16,7 @@ from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import (
     AT,
     CANCEL,
+    CATCH_UP,
     CRON,
     DEAD,
     FAILED,
@@ -235,6 +236,9 @@ class ActorMail:
         if order.action == SKIPPED and context.level >= Feature.MISSED_SCHEDULES:
             if self._cron.get(name) is not None:
                 self._histories.note_skipped(name, order.payload)
+            return
+        if order.action == CATCH_UP and context.level >= Feature.MISSED_SCHEDULES:
+            self._cron.change_catch_up(name, order.payload)
             return
         self.cancel_timer(name)
         if order.action == CANCEL:
