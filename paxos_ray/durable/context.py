@@ -296,10 +296,9 @@ class ActorContext(CallingContext):
         early then fire again, unless only the upcoming one did.
 
         Setting a schedule again with the same expression, zone, method, pickled arguments and
-        `name` changes nothing, even without a name. With the same name and any difference, it
-        replaces the earlier one, and a firing of that which still waits is dropped. Changing only
-        `catch_up` replaces an unnamed schedule, too. Any other change adds a second one, and the
-        host warns if both make the same call.
+        `name` only updates its `catch_up`, even without a name. With the same name and any other
+        difference, it replaces the earlier one and drops its waiting firing. Without a name, it
+        adds a second one, and the host warns if both make the same call.
 
         Deploying new code does not change a schedule, so keep its method under the old name until
         you have set it again. A call that changes or cancels it comes after a firing that already
