@@ -46,7 +46,7 @@ from paxos_ray.wire import messages
 from paxos_ray.wire.codec import VERSION, seal, unseal, version_of, write_version
 from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.fields import BASELINE_VERSION
-from paxos_ray.wire.messages import Bundle, RelayedCall, TurnResult
+from paxos_ray.wire.messages import Bundle, CallResult, RelayedCall, TurnResult
 from paxos_ray.wire.reports import Identity, InitialState, InstallProgress
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET, Credentials
@@ -193,6 +193,17 @@ class Citizen:
             return None
 
         return self._run_turn(owner, known, work)
+
+    def read_alone(self, owner: str, call: RelayedCall) -> CallResult | None:
+        """Answer a linearizable read without a round. Returns None if it needs `take_calls`.
+
+        This is safe only for an island's sole citizen, and only after a round has committed
+        whatever a crash left in its log. No other state can then be newer."""
+        with self._lock:
+            has_quota = self.state.applied_log.replica.quota.limit is not None  # turns check it
+            if self._legislator.top is not self._applied_top or self.is_passive or has_quota:
+                return None
+            return self._leader_reads.read(call, owner)
 
     def receive(
         self, request: bytes | None, respond: Callable[[bytes], None] | None = None

@@ -79,6 +79,8 @@ class CitizenThread:
         self._give_back_at = 0.0
         self._inspections: deque[tuple[Callable[[Replica], Any], Future[Any]]] = deque()
         self._check_file_at = 0.0
+        self._turn_due_at = 0.0
+        self._has_completed_round = False
         self._saves = False
         self._has_failed = False
         self._wake = Wakeup()  # it takes no lock that a signal handler could wait for
@@ -220,6 +222,17 @@ class CitizenThread:
             citizen.persistence.check_ownership()
         calls = self._take_calls()
         self._open.update((call.relayed.number, call) for call in calls)
+        # A read must see the timers that are due, and the writes that were submitted before it.
+        pause_s = self._turn_due_at - real_time.monotonic()
+        is_lone_read = len(calls) == len(self._open) == 1 and calls[0].relayed.kind == messages.READ
+        if is_lone_read and pause_s > 0 and self._has_completed_round:
+            result = citizen.read_alone(_RELAY, calls[0].relayed)
+            if result is not None:
+                self._answer(result)
+                return pause_s if result.status == messages.DONE else _MIN_PAUSE_S
+        return self._full_turn(citizen, calls)
+
+    def _full_turn(self, citizen: Citizen, calls: list[_Call]) -> float:
         sealed = seal([call.relayed for call in calls], False, VERSION) if calls else None
         turn = self._process(citizen.take_calls(_RELAY, self._known, sealed, True, VERSION))
         while turn.bundle is not None and not self._has_failed:
@@ -234,6 +247,7 @@ class CitizenThread:
         pause_s = _MAX_PAUSE_S if turn.wakeup_ms is None else turn.wakeup_ms / 1000
         if self._open or self._refused:
             pause_s = min(pause_s, _OPEN_CALL_POLL_INTERVAL_S)
+        self._turn_due_at = real_time.monotonic() + min(pause_s, _MAX_PAUSE_S)
         return min(max(pause_s, _MIN_PAUSE_S), _MAX_PAUSE_S)
 
     @property
@@ -261,9 +275,8 @@ class CitizenThread:
         self.government = turn.government or self.government
         if turn.disk_full != self.is_disk_full:
             self._note_room(turn.disk_full)
-        if not self._has_failed:  # a failed citizen may have wrong results
-            for result in turn.results:
-                self._answer(CallResult._make(result))
+        for result in turn.results:
+            self._answer(CallResult._make(result))
         return turn
 
     def _note_room(self, is_full: bool) -> None:
@@ -275,10 +288,11 @@ class CitizenThread:
             self._without_room = []
 
     def _answer(self, result: CallResult) -> None:
-        if result.status == messages.WAITS:
+        if result.status == messages.WAITS or self._has_failed:  # then the result may be wrong
             return
         call = self._open.pop(result.number)
         if result.status == messages.DONE:
+            self._has_completed_round = True
             call.done(result.value, None)
         elif result.status != messages.REFUSED:
             self._refused.append(call)

@@ -40,7 +40,13 @@ def heft_of(value: Any, most: float = inf) -> int:
     elif kind not in _COLLECTIONS:
         return heft
     for part in value:
-        heft += heft_of(part, most - heft)
+        kind = type(part)  # most parts are scalars, which are not worth a call
+        if kind in _FIXED_SIZE:
+            heft += VALUE_BYTES
+        elif kind in _STRINGS:
+            heft += VALUE_BYTES + len(part)
+        else:
+            heft += heft_of(part, most - heft)
         if heft > most:
             break
     return heft
