@@ -6,6 +6,7 @@ from __future__ import annotations
 import logging
 import time
 
+from paxos_ray.core.position import Position
 from paxos_ray.machines import Replica
 from paxos_ray.machines.level import Feature
 from paxos_ray.storage.disk import Disk
@@ -51,6 +52,8 @@ class ChangedRows:
         """The processor time of the entries that were applied since the last checkpoint began."""
         self._frozen_weight: int | None = None  # of the log, while rows are being written
         self._largest_bytes = 0  # of the tables, since the last checkpoint began
+        self._measured_at: Position | None = None
+        self._measured_bytes = 0
         self._check_at = 0.0
         self._paused_until = 0.0
         self._has_warned = False
@@ -62,7 +65,10 @@ class ChangedRows:
         if now < self._paused_until or (now < self._check_at and not at_once):
             return False
         self._check_at = now + _SIZE_CHECK_INTERVAL_S
-        if replica.level < Feature.STATE_FILE or (size := replica.table_bytes) <= self.limit_bytes:
+        if replica.level < Feature.STATE_FILE:
+            return False
+        size = replica.table_bytes if at_once else self._table_bytes(replica)
+        if size <= self.limit_bytes:
             return False
         path, needed = self._disk.file.path, _ROOM_FACTOR * size
         try:
@@ -86,9 +92,17 @@ class ChangedRows:
         # A large removal is a small change, but until it is written, copies get the removed rows.
         if now >= self._check_at:
             self._check_at = now + _SIZE_CHECK_INTERVAL_S
-            self._largest_bytes = max(self._largest_bytes, replica.table_bytes)
-            is_due |= self._largest_bytes - replica.table_bytes > due_bytes
+            table_bytes = self._table_bytes(replica)
+            self._largest_bytes = max(self._largest_bytes, table_bytes)
+            is_due |= self._largest_bytes - table_bytes > due_bytes
         return is_due and now >= self._paused_until
+
+    def _table_bytes(self, replica: Replica) -> int:
+        """The size of the tables. Measuring visits every group, so an idle citizen avoids it."""
+        if replica.applied != self._measured_at:
+            self._measured_at = replica.applied
+            self._measured_bytes = replica.table_bytes
+        return self._measured_bytes
 
     def are_too_many(self, replica: Replica) -> bool:
         """Whether no entry may be applied until the rows that are being written are freed."""

@@ -16,7 +16,8 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from math import inf
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray import real_time
 from paxos_ray.client.citizen_directory import CitizenDirectory
@@ -59,6 +60,9 @@ from paxos_ray.wire.requests import ReadLimits
 from paxos_ray.wire.settings import Limits
 from paxos_ray.wire.signing import Credentials
 
+if TYPE_CHECKING:
+    from paxos_ray.client.streams.subscriptions import Subscriptions
+
 log = logging.getLogger("paxos_ray")
 
 IDENTIFY_TIMEOUT_S = 20.0
@@ -76,7 +80,8 @@ _NO_QUERIES = seal([])
 
 class Client:
     """Sends operations and queries; see `write` and `read`. An island on Ray may be of another
-    release, so its client gets `refuse_older`, see `LevelGate`."""
+    release, so its client gets `refuse_older`, see `LevelGate`. An island that is embedded in this
+    process passes `subscriptions`, and closes the client when it stops."""
 
     is_in_host = False
     """Whether hosts of durable actors use it. In a host's own process, this is set on the class."""
@@ -88,7 +93,12 @@ class Client:
     """A test island sets this, to be called in the context of each sender. It gets the group, key,
     method and payload of an actor's call; the group, key and id of a new run; or None."""
 
-    def __init__(self, link: Link, refuse_older: Callable[[], None] | None = None) -> None:
+    def __init__(
+        self,
+        link: Link,
+        refuse_older: Callable[[], None] | None = None,
+        subscriptions: Subscriptions | None = None,
+    ) -> None:
         self.island = link.island
         self.link = link
         self.limits = Limits()
@@ -106,6 +116,7 @@ class Client:
             self._loop,
         )
         self.events = EventReader(self)
+        self.subscriptions = subscriptions
         self.callers: dict[str, Caller] = {}
         """The calls to durable actors, by the name of their group."""
         self.recipients: dict[str, object] = {}
@@ -117,6 +128,7 @@ class Client:
         self.core = self
         """The client itself, also in the copies that `reference_for_task` returns."""
         self._calls = LeaderCalls(self.flow_control.leave)
+        self._calls.aligns_keepalives = subscriptions is not None
         self._retries = Retries(self, self._calls, self._loop.time)
         self._queries: deque[tuple[Operation, Response[Any]]] = deque()  # from other threads
         self._closed: Exception | None = None
@@ -360,6 +372,7 @@ class Client:
         self._closed = error
         self.flow_control = FlowControl()
         self.flow_control.close()
+        self.subscriptions = None  # a thread of the parent may have held their lock
         self._end(error)
         self.events.orphan(error)
 
@@ -394,6 +407,8 @@ class Client:
         """Send nothing more, and let the calls wait for ever: the program ends. So its users do not
         react to that, as they would not if it were killed."""
         self.is_frozen = True
+        if self.subscriptions is not None:
+            self.subscriptions.is_frozen = True
 
     def close(self, error: Exception) -> None:
         """Fail all present and future calls with this error, unless the client is frozen."""
@@ -467,11 +482,12 @@ class Client:
 
     def _set_timer(self) -> None:
         now, timer = self._loop.time(), self._timer
-        due = now + (CHECK_INTERVAL_S if self._calls.open else IDLE_CHECK_INTERVAL_S)
+        idle_s = IDLE_CHECK_INTERVAL_S if self.subscriptions is None else inf
+        due = now + (CHECK_INTERVAL_S if self._calls.open else idle_s)
         wakeup = self._calls.wakeup(now)
         if wakeup is not None and wakeup < due:
             due = wakeup
-        if timer is None or self._timer_due > due:
+        if due < (inf if timer is None else self._timer_due):
             if timer is not None:
                 timer.cancel()
             self._timer, self._timer_due = self._loop.call_at(due, self._on_timer), due
@@ -592,6 +608,10 @@ class Client:
         error = self.closed_by or error
         if self._task is not None:
             self._task.cancel()
+        if self.subscriptions is not None:
+            self.subscriptions.close()
+            if self._timer is not None:  # it would retain the island until the next keepalive
+                self._timer.cancel()
         self._calls.end(error)
         for caller in self.callers.copy().values():
             caller.end(error)

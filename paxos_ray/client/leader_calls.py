@@ -136,11 +136,13 @@ class LeaderCalls:
         """When the next call may be made."""
         self.is_distant = False
         """Whether to send operations and short queries without waiting for earlier responses."""
+        self.aligns_keepalives = False
+        """Whether to send keepalives early, so that a process's clients share one disk write."""
         self._paused_at = 0.0  # when the last backoff started
         self._short, self._long = _QueryQueue(BATCH), _QueryQueue(1)
         self._opening = False
         self._keepalive_s = 0.0
-        self._used_at = 0.0
+        self._keepalive_at = 0.0
         self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
         self._patience = Patience(CALL_TIMEOUT_S)
         self._leave = leave
@@ -170,7 +172,9 @@ class LeaderCalls:
             session.repeat() or session.new(self.waiting, self.is_distant) or self._keepalive(now)
         ):
             session.in_flight += 1
-            self._used_at = now
+            self._keepalive_at = now + self._keepalive_s
+            if self.aligns_keepalives:
+                self._keepalive_at -= self._keepalive_at % (self._keepalive_s / 2)
             return LeaderCall(WRITE, session=session, batch=batch)
         if self.inquiries:
             return LeaderCall(READ, limit_s=READ_TIMEOUT_S, inquiry=self.inquiries.popleft())
@@ -195,7 +199,7 @@ class LeaderCalls:
         session = self.session
         if session is None or session.in_flight or session.unanswered:
             return None
-        return session.keepalive() if now - self._used_at >= self._keepalive_s else None
+        return session.keepalive() if now >= self._keepalive_at else None
 
     def wakeup(self, now: float) -> float | None:
         """The time at which `next` may have another call; None if that takes an event."""
@@ -204,7 +208,7 @@ class LeaderCalls:
         session = self.session
         if session is None or session.in_flight or session.unanswered:
             return None
-        return self._used_at + self._keepalive_s
+        return self._keepalive_at
 
     # -- answers ------------------------------------------------------------------------------
 
@@ -213,7 +217,7 @@ class LeaderCalls:
         self._succeeded(call)
         self._opening = False
         self._keepalive_s = lifetime_ms / 1000 / KEEPALIVES
-        self._used_at = call.began
+        self._keepalive_at = call.began + self._keepalive_s
         self.session = ClientSession(name, self._pipeline_at)
 
     def answered(self, call: LeaderCall, answer: ClientAnswer) -> None:

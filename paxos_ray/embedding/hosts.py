@@ -1,4 +1,7 @@
-"""The hosts of an embedded island."""
+"""The hosts of an embedded island.
+
+Hosts on Ray read their views every second. Here their supervisor can see whether the state has
+changed at all, so it makes that one check for all of them, and idle hosts stay asleep."""
 
 from __future__ import annotations
 
@@ -9,11 +12,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from typing_extensions import override
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.steps import is_in_step
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
 from paxos_ray.durable.code.program_hosts import ProgramHosts
+from paxos_ray.durable.runtime.program_stop import program_stops
 from paxos_ray.embedding.edit_checks import EditChecks
 from paxos_ray.embedding.group_starts import GroupStarts, Use
 from paxos_ray.embedding.ray_use import HostsWithRay
@@ -30,6 +35,9 @@ if TYPE_CHECKING:
     from paxos_ray.durable.code.program_code import ProgramCode
     from paxos_ray.durable.data.deployment_fields import Deployed
     from paxos_ray.durable.runtime.service import HostService
+
+IDLE_VIEW_INTERVAL_S = 300.0
+"""How often a host wakes up while the island does not change, to free its idle callers."""
 
 
 class _Load(NamedTuple):
@@ -56,6 +64,11 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     def __init__(self, server: EmbeddedServer, new_client: Callable[[], Client]) -> None:
         republic = server.citizen.state.identity.republic
         super().__init__(server, new_client, StepThreads(republic, new_client))
+        self._state = server.citizen.state
+        self._groups: dict[str, Summary] = {}
+        self._groups_token: object = None  # the `change_token` before they were read
+        self._refreshed_token: object = None
+        self._refresh_at = 0.0
         self._starts = GroupStarts()
         self._required: dict[str, _Required] = {}  # by dormant group
         self._edit_checks = EditChecks(
@@ -96,6 +109,11 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
     def is_dormant(self, group: str) -> bool:
         """Whether a group lacks hosts only because the program has neither passed nor used it."""
         return self._starts.is_dormant(group)
+
+    @property
+    def are_resting(self) -> bool:
+        """Whether no host is running a turn or a step."""
+        return all(service.is_resting for service in self._services.values())
 
     @override
     @contextmanager
@@ -164,7 +182,12 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         from paxos_ray.durable.calling.port import ask_island
         from paxos_ray.durable.data.deployment_fields import required_variables_of
 
-        groups = await super()._read_groups(client)
+        token = self._state.applied_log.replica.change_token
+        self._refresh_hosts(token)
+        if token != self._groups_token:
+            self._groups = await super()._read_groups(client)
+            self._groups_token = token
+        groups = self._groups
         required = {}
         for name in groups.keys() - self._starts.started:
             known = self._required.get(name)
@@ -175,6 +198,18 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
             required[name] = known
         self._required = required
         return groups
+
+    def _refresh_hosts(self, token: object) -> None:
+        """Wake the hosts if the state has changed, and during and after a stop of the program."""
+        stop = program_stops.get(self)
+        if stop is not None and (stop.holds_failures or stop.is_draining):
+            token = object()
+        now = real_time.monotonic()
+        if token != self._refreshed_token and now >= self._refresh_at:
+            self._refreshed_token = token
+            self._refresh_at = now + self.poll_interval_s / 2  # deployments cause many rounds
+            for service in self._services.values():
+                service.refresh()
 
     @override
     def _wanted_hosts(self, groups: Mapping[str, Summary]) -> dict[str, str]:
@@ -202,7 +237,9 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         with Hold():  # the island may be shut down meanwhile
             if self._loads[id].code is None:
                 await in_thread(self._compare_with_disk, client, name, deployment)
-            return await in_thread(self._new_service, client, name, id, deployment)
+            service = await in_thread(self._new_service, client, name, id, deployment)
+        service.host.view_interval_s = IDLE_VIEW_INTERVAL_S
+        return service
 
     def _compare_with_disk(self, client: Client, name: str, deployment: Deployed) -> None:
         from paxos_ray.durable.data.deployment_fields import source_of

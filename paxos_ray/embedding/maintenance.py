@@ -25,6 +25,10 @@ from paxos_ray.wire.reports import IslandReport, Sample
 SAMPLES_PER_SURVEY = 5
 """While nobody asks for samples, the island is surveyed once for this many."""
 
+MAX_SAMPLES_PER_SURVEY = 60
+"""A survey's cost grows with the number of groups. So an idle island is surveyed at a rate of one
+group per sample, but at least once for this many samples."""
+
 MAX_SWEEP_SHARE = 0.002
 """A sweep reads all references to large values. Sweeps take at most this share of a core."""
 
@@ -41,6 +45,7 @@ class Maintenance:
         self.lost_values: Lacking = {}
         self._values = citizen.large_values
         self._sweep_at = 0.0
+        self._group_count = 0
         self._group_events: GroupEvents | None = None
         self._health_events = HealthEvents(island, self.events, self._hurry)
         self._meter = QueueMeter(meter, real_time.monotonic())
@@ -56,10 +61,13 @@ class Maintenance:
         self._group_events = GroupEvents(self.events)
         self.check_groups(groups)
 
-    @property
-    def is_survey_due(self) -> bool:
-        """Whether `on_report` should be called now."""
-        return self._is_hurried or len(self._seconds) >= SAMPLES_PER_SURVEY
+    def is_survey_due(self, is_idle: bool) -> bool:
+        """Whether `on_report` should be called now. The island `is_idle` if nothing has changed or
+        run since the last report."""
+        samples = SAMPLES_PER_SURVEY
+        if is_idle and not self._why_writes_wait:
+            samples = max(samples, min(self._group_count, MAX_SAMPLES_PER_SURVEY))
+        return self._is_hurried or len(self._seconds) >= samples
 
     def describe(self) -> list[str]:
         """Lines for the status of the island."""
@@ -103,6 +111,7 @@ class Maintenance:
         """Add the samples since the previous report, and record the changes. `lost` is the result
         of `sweep_values`."""
         self._is_hurried = False
+        self._group_count = len(report.groups)
         self._history.add(self._seconds, report)
         self._seconds = []
         self._health_events.on_report(report)

@@ -48,6 +48,10 @@ _MAX_VALUES_AT_STOP = 10_000  # a sweep of more would delay the end of the progr
 class LazyHosts(Hosts, Protocol):
     """The part of `EmbeddedHosts` that reports need."""
 
+    @property
+    def are_resting(self) -> bool:
+        """Whether no host is running a turn or a step."""
+
     def is_dormant(self, group: str) -> bool:
         """Whether a group lacks hosts only because the program has not used it."""
 
@@ -72,6 +76,7 @@ class Reporter:
         self._start_event: IslandEvent | None = None
         self._groups_at_start: dict[str, Summary] | None = None
         self._leftovers_sweep: Callable[[], None] | None = None
+        self._surveyed_token: object = None
         self._made: Maintenance | None = None
         self._lock = threading.RLock()  # for the maintenance
         self._has_ended = threading.Event()
@@ -259,8 +264,12 @@ class Reporter:
             maintenance = self._maintenance
             maintenance.check_disk(self._why_writes_wait())
             maintenance.end_second()
-        if not maintenance.is_survey_due:
+        token = self._citizen.state.applied_log.replica.change_token
+        if self._hosts is None or not self._hosts.are_resting or self._thread.open_calls:
+            token = object()
+        if not maintenance.is_survey_due(is_idle=token == self._surveyed_token):
             return
+        self._surveyed_token = token
         report = self.survey(False, _PING_TIMEOUT_S)
         is_stuck = report.citizen_reports[0].stuck_s is not None  # the lock would never be free
         lacking = None

@@ -13,6 +13,7 @@ from pathlib import Path
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.streams.subscriptions import Subscriptions
 from paxos_ray.durable.runtime.program_stop import program_stops
 from paxos_ray.embedding import signals
 from paxos_ray.embedding.citizen_thread import CitizenThread
@@ -110,7 +111,9 @@ class RunningIsland:
 
     def new_client(self) -> Client:
         """Another client, with a session of its own."""
-        client = Client(LinkWithRay(self.name, self.server, self.hosts))
+        link = LinkWithRay(self.name, self.server, self.hosts)
+        feed = self.server.citizen.state.applied_log.event_feed
+        client = Client(link, subscriptions=Subscriptions(feed))
         with self._clients_lock:
             others = [each for each in self._clients[1:] if not each.closed]
             self.server.clients = self._clients = [*self._clients[:1], *others, client]

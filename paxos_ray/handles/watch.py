@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import in_event_loop
@@ -19,6 +19,9 @@ from paxos_ray.machines.values.convert import converted
 from paxos_ray.procession import EMPTY, Absent
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, IslandShutDown, TimedOut
+
+if TYPE_CHECKING:
+    from paxos_ray.client.streams.subscriptions import Subscription
 
 AHEAD_BYTES = 1 << 20
 """The maximum bytes of events that are fetched ahead."""
@@ -271,6 +274,14 @@ def _watched_keys(
         return frozenset(wanted)
     except TypeError:  # some are not hashable
         return wanted
+
+
+def follow_events(client: Client, object: str, keys: Keys) -> Watch | Subscription:
+    """Follow an object's events in the clients' event loop. Events before this call may be left
+    out, so read the state afterward."""
+    if client.subscriptions is not None:
+        return client.subscriptions.open(object, keys)
+    return Watch(client, object, keys, client.seen, None)
 
 
 keep_names(__name__)

@@ -4,7 +4,7 @@ on a separate thread, so it never blocks the citizen's other work."""
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from paxos_ray.core.log import NOTHING
@@ -40,6 +40,8 @@ seconds, so that queued calls get a thread."""
 MAX_MATCHED_EVENTS = 256
 """If an entry has more events than this, all watches of their objects are woken, whatever their
 keys."""
+
+_Deliver = Callable[[Position, Sequence[Event] | None], None]
 
 
 class _Waiter:
@@ -78,7 +80,25 @@ class EventFeed:
         self._search_lock = threading.Lock()
         self._waiters: dict[str, _Waiter] = {}
         self._subscriptions: dict[str, list[tuple[Keys | None, _Waiter]]] = {}  # by object
+        self._listeners: dict[str, dict[_Deliver, Keys]] = {}  # by object
         self._is_closed = False
+
+    def listen(self, object: str, keys: Keys, deliver: _Deliver) -> Callable[[], None]:
+        """Call `deliver` with the position and the matching events of each later entry that has
+        any, or with None if events were lost. It is called with the lock held and must not block.
+        Returns a function that unsubscribes. Subscribe and unsubscribe from one thread only."""
+
+        # Copy on write, because a finalizer in a forked child may never get the lock.
+        def unsubscribe() -> None:
+            others = self._listeners[object].copy()
+            del others[deliver]
+            if others:
+                self._listeners[object] = others
+            else:
+                del self._listeners[object]
+
+        self._listeners[object] = {**self._listeners.get(object, {}), deliver: keys}
+        return unsubscribe
 
     def close(self) -> None:
         """Let no call wait any more."""
@@ -95,6 +115,9 @@ class EventFeed:
             self.ring.restart(earliest)
             for waiter in self._waiters.values():
                 waiter.wake(top)
+            for listeners in self._listeners.copy().values():
+                for deliver in listeners:
+                    deliver(earliest, None)
 
     def append(self, position: Position, events: Sequence[Event]) -> None:
         """Add the events of an entry, and wake the calls that wait for them. See
@@ -108,6 +131,8 @@ class EventFeed:
         with self._lock:
             top = self.ring.top
             self.ring.append(position, events)
+            if events and self._listeners:
+                self._notify_listeners(position, events)
             if not self._subscriptions:
                 return
             if len(events) > MAX_MATCHED_EVENTS or any(event.value is MISSED for event in events):
@@ -119,6 +144,21 @@ class EventFeed:
                 for keys, waiter in self._subscriptions.get(event.object, ()):
                     if not waiter.woken.is_set() and (keys is None or matches(keys, event.key)):
                         waiter.wake(top)
+
+    def _notify_listeners(self, position: Position, events: Sequence[Event]) -> None:
+        matching: dict[_Deliver, list[Event]] = {}
+        missed: set[_Deliver] = set()
+        for event in events:
+            for deliver, keys in self._listeners.get(event.object, {}).items():
+                if event.value is MISSED:
+                    missed.add(deliver)
+                elif matches(keys, event.key):
+                    matching.setdefault(deliver, []).append(event)
+        for deliver in missed:
+            matching.pop(deliver, None)
+            deliver(position, None)
+        for deliver, matched in matching.items():
+            deliver(position, matched)
 
     def wait(
         self, watcher: str, requests: Sequence[EventRequest], limit_s: float

@@ -279,10 +279,11 @@ def test_a_checkpoint_is_due_after_much_was_removed(monkeypatch: pytest.MonkeyPa
     """That is a small change, but until it is written, each copy of the file has all those rows."""
     monkeypatch.setattr(changed_rows, "_SIZE_CHECK_INTERVAL_S", 0.0)
     disk = SimpleNamespace(log_weight=0, due_weight=0, is_due=False)
-    replica = SimpleNamespace(is_in_file=True, stored=None)
+    replica = SimpleNamespace(is_in_file=True, stored=None, applied=0)
     changes = changed_rows.ChangedRows(disk, cache_bytes=64 << 20)
     for mib, is_due in ((100, False), (90, False), (80, True)):
         replica.table_bytes = mib << 20
+        replica.applied += 1
         assert changes.are_due(replica) == is_due
     changes.begin(replica)
     assert not changes.are_due(replica)

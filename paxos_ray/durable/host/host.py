@@ -110,6 +110,8 @@ class Host:
         """The slots that the host owns, by index."""
         self.is_stopping = False
         """Whether it hands over all its slots, though no other host is to get them."""
+        self.view_interval_s = VIEW_INTERVAL_S
+        """A driver that calls `refresh` after the island's state changes may raise this."""
         self._unconfirmed: dict[Slot, list[Callable[[], None]]] = {}  # see `_confirm`
         self._had_room_at = 0.0
         self._viewed_at = -inf
@@ -163,7 +165,7 @@ class Host:
         )
         if is_active:
             return -inf
-        return min(self._viewed_at + VIEW_INTERVAL_S, self.turns.cache.next_eviction())
+        return min(self._viewed_at + self.view_interval_s, self.turns.cache.next_eviction())
 
     def receive(self, request: Request, respond: Callable[[HostResponse], None]) -> None:
         """Take a caller's request. `respond` is called once, now or later."""
@@ -200,7 +202,7 @@ class Host:
         if not ownership.is_changing:
             if ownership.to_release or ownership.to_claim:
                 ownership.send_change()
-            elif not self._is_viewing and now - self._viewed_at >= VIEW_INTERVAL_S:
+            elif not self._is_viewing and now - self._viewed_at >= self.view_interval_s:
                 self._is_viewing = True
                 self._viewed_at = now
                 store.load_view(self._on_view)
@@ -222,7 +224,7 @@ class Host:
 
     def tick(self, now: float) -> None:
         """Do what depends on the time, and `flush`. Work that is added here must be known to
-        `rests_until`, or it can be a second late."""
+        `rests_until`, or it can be `view_interval_s` late."""
         self.turns.now = now
         self._callers.tick(now)
         self.awaited.tick()

@@ -23,7 +23,7 @@ from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ClientPort, ask_island, call_store
 from paxos_ray.durable.data.deployment_fields import Deployed, HostSettings
 from paxos_ray.durable.data.protocol import ActorName, Awaited, HostResponse, Request
-from paxos_ray.durable.host.host import Host
+from paxos_ray.durable.host.host import VIEW_INTERVAL_S, Host
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turn_results import Outcome, RunUpdate
@@ -51,7 +51,7 @@ from paxos_ray.durable.runtime.workers import Lane, Workers
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.handles.watch import Watch
+from paxos_ray.handles.watch import follow_events
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
@@ -200,8 +200,20 @@ class HostService:
             self._guard.note_handover()
         with self._lock:
             self.host.is_stopping = True
+            self.host.view_interval_s = VIEW_INTERVAL_S  # no supervisor calls `refresh` anymore
             self.host.refresh()
         self._flush()
+
+    def refresh(self) -> None:
+        """Make the host tick and read its view again."""
+        with self._lock:
+            self.host.refresh()
+        self._end_rest()
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether the host has no work that needs ticks."""
+        return self._rest is not None
 
     def full(self) -> dict[str, int]:
         """`Host.full`, for turns."""
@@ -419,10 +431,8 @@ class HostService:
     async def _follow_events(self) -> None:
         keys = frozenset((self.host.id, new_actors_of(self.host.id), None))
         while not self._client.closed:
-            watch = Watch(self._client, self._name, keys, self._client.seen, None)
-            with self._lock:
-                self.host.refresh()
-            self._end_rest()
+            watch = follow_events(self._client, self._name, keys)
+            self.refresh()
             try:
                 while (change := await watch.anext()) is not None:
                     with self._lock:

@@ -71,7 +71,7 @@ class ObjectRegistry:
     __slots__ = (
         *("_alarms", "_classes", "_always_notified", "_pending_ends", "_deployed", "_kinds"),
         *("_listeners", "_machines", "_owners", "failures", "services", "keys", "messages"),
-        *("changed", "stored"),
+        *("changed", "change_count", "stored"),
     )
 
     def __init__(self, services: ObjectServices, stored: StoredTables | None) -> None:
@@ -92,11 +92,14 @@ class ObjectRegistry:
         self.services = services
         self.changed: dict[str, None] | None = None
         """Gets the names of objects that may have changed, while there is a `StateMeter`."""
+        self.change_count = 0
+        """Increases whenever a group of actors may have changed. It is not replicated."""
 
     def perform(
         self, operations: Sequence[Operation], context: Context, replies: list[Reply]
     ) -> None:
         """Apply operations, and append the replies to `replies`. The context counts them."""
+        self.change_count += 1
         machines = self._machines
         reply = tuple.__new__  # this is the hot loop, and `Reply(…)` takes twice as long
         for name, method, arguments in operations:
@@ -638,6 +641,7 @@ class ObjectRegistry:
             self._alarms.set(name, due)
 
     def _note_change(self, name: str) -> None:
+        self.change_count += 1
         if self.changed is not None:
             self.changed[name] = None
 

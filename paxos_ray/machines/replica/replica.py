@@ -247,6 +247,12 @@ class Replica:
         return self._objects.messages.quota
 
     @property
+    def change_token(self) -> object:
+        """A value that differs after any call, timer or expiry that may have changed a group of
+        actors. Unlike `applied`, it ignores keepalives. It can be read without a lock."""
+        return self._objects.change_count, self.quota, self.level
+
+    @property
     def actor_bytes(self) -> int:
         """The bytes that durable actors have stored. Unlike a meter's total, it is always known."""
         return sum(store.content_bytes for store in self._objects.messages.stores.values())

@@ -51,7 +51,7 @@ class Island:
         self.watches = []
         self.events = asyncio.Queue()
         monkeypatch.setattr(run_waiting, "ask_island", self._ask)
-        monkeypatch.setattr(run_waiting, "Watch", self._watch)
+        monkeypatch.setattr(run_waiting, "follow_events", self._watch)
         monkeypatch.setattr(run_waiting, "spawn", asyncio.create_task)
         monkeypatch.setattr(run_waiting, "_listeners", {})
         monkeypatch.setattr(run_waiting, "_RETRY_DELAY_S", 0)

@@ -3,8 +3,8 @@
 import pytest
 
 import paxos_ray
-from paxos_ray.durable.host import host
 from paxos_ray.durable.runtime.service import HostService
+from paxos_ray.embedding.hosts import EmbeddedHosts
 from tests.support.soon import SOON_S, until
 
 
@@ -45,7 +45,7 @@ def resting(tmp_path, monkeypatch):
         return actor, services[-1]
 
     monkeypatch.setattr(HostService, "_rest_until", note_rest)
-    monkeypatch.setattr(host, "VIEW_INTERVAL_S", 3_600)
+    monkeypatch.setattr(EmbeddedHosts, "_refresh_hosts", lambda *_: None)
     island = paxos_ray.embed("resting", storage=tmp_path / "state")
     yield deploy
     (tmp_path / "end").touch()
