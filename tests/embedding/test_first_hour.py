@@ -221,7 +221,7 @@ def test_a_restart_rules_out_a_loss_if_the_writes_were_synced(embed, was_synced)
     island = embed()
     safety = safety_of(island.status(), island.events(), now=0.0)
     assert ("cannot be ruled out" not in safety.text) == was_synced
-    assert ("only one copy" in safety.text) == was_synced
+    assert (safety.verdict == "safe") == was_synced
     assert "voters" not in safety.text
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-REQUEST_MARK: Final = "\0request\0"
+REQUEST_MARK: Final = "\x00request\x00"
 """The prefix of a request's signal name. The user's name, a NUL and the request's id follow."""
 
 
