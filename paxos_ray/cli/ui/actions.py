@@ -208,11 +208,18 @@ class _Cancel(_RunAction):
 
     @override
     def dialog(self, island: Island) -> Dialog:
+        is_paused = self._handle(island).status(timeout_s=TIMEOUT_S).state == "paused"
+        hint = "Skips cleanup. Required for a paused run."
         inputs = [
             Input("children", "Also cancel its child runs and their children", "checkbox"),
-            Input("force", "Force", "checkbox", "Skips cleanup. Required for a paused run."),
+            Input("force", "Force", "checkbox", hint, value="on" if is_paused else ""),
         ]
         text = "A cancelled run cannot be resumed. The workflow may still take steps to clean up."
+        if is_paused:
+            text = (
+                "A cancelled run cannot be resumed. This run is paused, so it cannot clean up "
+                "unless you first deploy code that fits it."
+            )
         return Dialog("Cancel run", text, inputs, is_destructive=True)
 
     @override

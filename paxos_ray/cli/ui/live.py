@@ -206,7 +206,7 @@ def _commands(sheet: Sheet, target: dict[str, str]) -> dict[str, str | None]:
     """The commands that a read-only page shows instead of a sheet's buttons, by action."""
     offers = [*sheet.offers, *(offer for table in sheet.tables for offer in table.offers)]
     return {
-        offer.action: command_of(parse_action(offer.action, **target))
+        offer.action: command_of(parse_action(offer.action, **target, **offer.inputs))
         for offer in offers
         if not offer.needs_input
     }

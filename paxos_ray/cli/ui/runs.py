@@ -153,7 +153,9 @@ class RunSheets:
 def _offers(run: RunStatus) -> list[Offer]:
     offers = [Offer("retry", "Retry")] if run.state in ("failed", "paused") else []
     if not run.has_ended:
-        offers += [Offer("signal", "Send signal", needs_input=True), Offer("cancel", "Cancel run")]
+        offers.append(Offer("signal", "Send signal", needs_input=True))
+        inputs = {"force": "on"} if run.state == "paused" else {}
+        offers.append(Offer("cancel", "Cancel run", inputs=inputs))
     return offers
 
 

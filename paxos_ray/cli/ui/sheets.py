@@ -42,12 +42,14 @@ class Field(NamedTuple):
 class Offer:
     """An action that applies to a sheet's run, or to its dead `message` (empty for all of them).
 
-    If the action `needs_input`, it has no complete command until the user fills in its dialog."""
+    If the action `needs_input`, it has no complete command until the user fills in its dialog.
+    Otherwise its command uses these `inputs`."""
 
     action: str
     label: str
     message: str = ""
     needs_input: bool = False
+    inputs: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -346,3 +346,29 @@ def test_commands_are_complete_and_survive_a_shell(tmp_path, monkeypatch):
     output = subprocess.check_output(["bash", "-c", f"printf '%s|' {line}"], text=True)
     prefix = f"paxos-ray|--secret-file|{tmp_path}|runs|retry"
     assert output == "|".join([prefix, *keys, "--address|127.0.0.1:6379|"])
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_the_suggested_cancellation_is_forced_only_for_a_paused_run(embedded, program, is_paused):
+    def order_class(steps):
+        class Order:
+            @paxos_ray.workflow
+            async def approve(self):
+                for function in steps:
+                    await step(function)
+                await paxos_ray.context().receive("approval")
+
+        return Order
+
+    embedded.actors("orders", order_class([reserve]))
+    run = start(embedded, "approve", "waiting")
+    if is_paused:
+        embedded.actors("orders", order_class([charge]))
+        run.signal("approval")
+        reaches(run, "paused")
+    endpoints = live_endpoints(folders.islands)
+    _, force = endpoints["dialog"](action="cancel", **TARGET)["inputs"]
+    command = endpoints["sheet"](**TARGET)["commands"]["cancel"]
+    assert bool(force["value"]) == ("--force" in command) == is_paused
+    assert program(*shlex.split(command)[1:]).code == 0
+    reaches(run, "cancelled")

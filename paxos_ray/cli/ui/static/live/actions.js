@@ -32,7 +32,7 @@ export function commandList(offers, commands, route) {
         actionButton(offer, route, command ? "Options…" : "Build command…"),
     );
   });
-  const hint = "This page is read-only. To act from here, run `paxos-ray ui --allow-actions`.";
+  const hint = "This page is read-only. To act from here, restart it with `--allow-actions`.";
   return (
     rows.length > 0 &&
     html(

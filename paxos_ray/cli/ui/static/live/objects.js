@@ -217,7 +217,7 @@ export function cell(content, { island }) {
   return html(
     "details",
     {},
-    html("summary", {}, html("code", {}, inOrder(beginning), !summary && "…")),
+    html("summary", {}, html("code", {}, inOrder(beginning), beginning !== summary && "…")),
     html("pre", {}, inOrder(code)),
   );
 }
