@@ -72,7 +72,10 @@ def decode(read: Any) -> Any:
         ((name, content),) = read.items()
         return _READ[name](content)
     except (LookupError, TypeError, ValueError, ArithmeticError) as error:
-        raise ValueError(f"not an exact form of a value: {json.dumps(read)[:200]}") from error
+        raise ValueError(
+            f"not an exact form of a value: {json.dumps(read)[:200]}. "
+            'Write a dict as {"map": {"a": 1}}'
+        ) from error
 
 
 def exactly(told: dict[str, Any]) -> dict[str, Any]:

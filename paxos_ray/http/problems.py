@@ -38,7 +38,7 @@ _KNOWN: Final[dict[type[Exception], tuple[int, str]]] = {
     paxos_ray.UnknownMethod: (404, "The deployed class has no such method."),
     paxos_ray.WrongRunState: (409, "The run has ended, is paused, or will not reply."),
     paxos_ray.TurnCancelled: (409, "The call was cancelled, and has changed nothing."),
-    paxos_ray.ActorErased: (410, "This Idempotency-Key was used before the actor was erased."),
+    paxos_ray.ActorErased: (410, "The actor was erased after this request was first sent."),
     paxos_ray.TooLarge: (413, "The arguments, the result or the actor would be too large."),
     paxos_ray.IdempotencyConflict: (422, "This Idempotency-Key was used for another request."),
     paxos_ray.InvalidArguments: (422, "The arguments do not fit the deployed method."),

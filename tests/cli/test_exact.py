@@ -101,3 +101,9 @@ def test_a_value_that_contains_itself_can_be_encoded() -> None:
 def test_other_objects_are_no_exact_form(wrong: Any) -> None:
     with pytest.raises(ValueError, match="not an exact form"):
         decode(wrong)
+
+
+@pytest.mark.parametrize("plain", [{}, {"slot": 1}, {"a": 1, "b": 2}, {"date": "Monday"}])
+def test_the_error_for_a_plain_object_shows_how_to_write_a_dict(plain: Any) -> None:
+    with pytest.raises(ValueError, match=r'Write a dict as \{"map": '):
+        decode(plain)

@@ -1,13 +1,17 @@
 """The router sends requests to runs, and responds with their replies."""
 
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 import paxos_ray
+from paxos_ray.cli.commands.http import _parse_request
+from paxos_ray.cli.exit_codes import CommandError
 from tests.http.answers import problem
 from tests.http.shop import SoldOut
+from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
 
@@ -98,3 +102,20 @@ def test_openapi_types_both_bodies(serve: Any) -> None:
 def test_invalid_declarations_are_rejected(serve: Any, options: Any) -> None:
     with pytest.raises(paxos_ray.InvalidArgument, match=r"requests|the reply"):
         serve(**options)
+
+
+def test_an_erasure_does_not_blame_a_key_that_was_never_sent(serve: Any, baskets: Any) -> None:
+    web = serve()
+    run = baskets["a"].fill.options(run_id="r").start()
+    with ThreadPoolExecutor() as pool:
+        response = pool.submit(web.post, "/a/runs/r/requests/ping 1")
+        until(lambda: len(run.history().events) > 1)
+        baskets.erase("a")
+        assert response.result().status_code in (404, 410)  # 404 during the erasure
+        assert "This Idempotency-Key" not in response.result().text
+
+
+@pytest.mark.parametrize("types", ["dict[str,int],int", "int,list[int]", "dict"])
+def test_the_command_lists_the_types_that_it_accepts(types: str) -> None:
+    with pytest.raises(CommandError, match="bool, int, float, str or MODULE:NAME"):
+        _parse_request(f"add={types}")

@@ -308,7 +308,15 @@ def _parse_request(text: str) -> tuple[str, tuple[Any, Any]]:
 
 
 def _parse_type(kind: str) -> Any:
-    return _SIGNAL_TYPES[kind] if kind in _SIGNAL_TYPES else imported(kind)
+    if kind in _SIGNAL_TYPES:
+        return _SIGNAL_TYPES[kind]
+    if ":" not in kind:
+        raise CommandError(
+            f"a type must be bool, int, float, str or MODULE:NAME, not {kind!r}. For a list or a "
+            "dict, define an alias in your module, or omit the type to accept any JSON",
+            Exit.USAGE,
+        )
+    return imported(kind)
 
 
 def _parse_error(text: str) -> tuple[Any, int]:

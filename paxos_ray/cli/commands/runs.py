@@ -288,6 +288,8 @@ def ask(
     """Send a request to a run, and print its reply.
 
     A timeout does not withdraw the request, so pass --idempotency-key if you may repeat it.
+    The value is not converted to your classes: a workflow that expects a model gets a string or a
+    dict, which can fail the run.
     """
     parsed = parse_signal_value(value, exact)
     with _found(name, group, actor, id, key_type, address, timeout) as run:

@@ -133,7 +133,10 @@ class Replay:
         for recipient in expected - seen:
             if recipient != EMITTED:
                 name, _, _ = recipient.rpartition(":")
-                why = f"the journal has a message to {name} that the code does not send"
+                missing = f"a message to {name}"
+                if name.startswith("the caller of '"):
+                    missing = f"a reply to the request {name.removeprefix('the caller of ')}"
+                why = f"the journal has {missing} that the code does not send"
                 raise run._misfit(f"{why}; {run._position()}")
 
     def _check_unfinished_steps(self) -> None:

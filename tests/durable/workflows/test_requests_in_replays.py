@@ -46,7 +46,7 @@ def test_a_check_finds_code_that_drops_a_recorded_reply(island):
     assert desks["a"].serve.start().ask("ask") == "old"
     assert paxos_ray.check_runs(desks, desk("new")).has_passed
     (problem,) = paxos_ray.check_runs(desks, desk(None)).problems
-    assert "the caller of 'ask'" in problem.error
+    assert "a reply to the request 'ask' that" in problem.error
 
 
 def test_a_pinned_run_replies_with_its_own_code(island):

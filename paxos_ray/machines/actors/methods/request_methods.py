@@ -34,6 +34,7 @@ from paxos_ray.machines.values.argument_kinds import (
     rows_of,
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.machines.values.reprs import last_exception
 
 _REQUESTS: Final = rows_of(OpenRequest)
 _REQUEST: Final = ArgumentKind("a request", lambda value: _REQUESTS.fits([value]))
@@ -95,9 +96,10 @@ class RequestMethods(StoreBase):
         if run is None or self._runs.open_requests(run).find(idempotency_key) is None:
             raise _unanswered(id, run, has_key=isinstance(stored, tuple))
         if run.state == FAILED:
+            cause, _, _ = last_exception(run.note).partition("\n")
             raise WrongRunState(
-                f"the run {id!r} failed before it replied. If the run is retried, it can still "
-                "handle the request"
+                f"the run {id!r} failed before it replied ({cause}). If the run is retried, it "
+                "can still handle the request"
             )
         return self._for_programs(run, b"")
 
