@@ -4,6 +4,8 @@ from concurrent.futures import Future
 from functools import partial
 from unittest.mock import Mock
 
+import paxos_ray
+from paxos_ray.durable.calling import caller, run_waiting
 from paxos_ray.embedding.running import live_islands
 from paxos_ray.embedding.succession import write
 from paxos_ray.local.server import settle
@@ -11,6 +13,23 @@ from paxos_ray.machines import encode_open
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.messages import READ
 from tests.support.soon import SOON_S, attempts
+
+
+class Job:
+    @paxos_ray.workflow
+    async def work(self, number):
+        return await paxos_ray.step(abs, number)
+
+
+def test_a_short_run_returns_its_result_without_a_read(embed, monkeypatch):
+    monkeypatch.setattr(run_waiting, "EMBEDDED_NEW_RUN_S", SOON_S)
+    monkeypatch.setattr(caller, "ended_run", Mock(wraps=caller.ended_run))
+    jobs = embed().actors("jobs", Job)
+    for number in attempts():  # the first call only starts to listen
+        caller.ended_run.reset_mock()
+        assert jobs[number].work(-number) == number
+        if not caller.ended_run.called:
+            break
 
 
 def test_a_read_sees_the_last_write_without_a_round(embed):
