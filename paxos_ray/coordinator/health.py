@@ -45,6 +45,7 @@ the size of its files, plus `DISK_MARGIN` of the disk."""
 
 DISK_MARGIN = 0.05
 
+_DISTANT_COORDINATOR = "the distant coordinator"
 _MAX_NAMED = 3  # citizens in one reason
 
 
@@ -118,10 +119,11 @@ def _why_degraded(
 def degrading_alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     """The alarms of `alarms_in`, without those about failed runs. A failed run holds up nothing,
     and a busy service always has some, so it would hide the changes of the island's own health. A
-    distant citizen does not count either, since that may be intended. Nor does an unusable file,
-    whose citizen is replaced."""
+    distant citizen or coordinator does not count either, since that may be intended. Nor does an
+    unusable file, whose citizen is replaced."""
     harmless = set(map(failed_runs_alarm, report.groups))
     harmless |= set(map(_file_alarm, report.unusable_files))
+    harmless.add(_DISTANT_COORDINATOR)
     harmless |= {_distance_alarm(citizen.id) for citizen in report.citizen_reports}
     return {name: line for name, line in alarms_in(island, report).items() if name not in harmless}
 
@@ -220,9 +222,16 @@ def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
 
 
 def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
-    """An alarm for each citizen that is much slower than the others."""
+    """Alarms for a distant coordinator, and for citizens that are much slower than the others."""
     government = report.progress.government
     addresses = {node.id: node.address for node in report.nodes}
+    if report.distance:
+        line = (
+            f"the coordinator on the node at {addresses.get(report.node, report.node)} is far from "
+            f"the voters: {report.distance}. All writes pass through it. Check that node's "
+            "network, or drain the node"
+        )
+        yield _DISTANT_COORDINATOR, line
     for fields in report.slow_citizens:
         slow = from_fields(SlowCitizen, fields)
         effect = "Writes do not wait for it, unless another replica fails"

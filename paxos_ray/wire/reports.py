@@ -304,6 +304,7 @@ class IslandReport:
     is_visited: bool = False  # whether only a command has opened the embedded island
     program_alarms: dict[str, str] = field(default_factory=dict)  # of an embedded island, by name
     foreign_files: dict[str, str] = field(default_factory=dict)  # one path, by node id
+    distance: str = ""  # see `CoordinatorDistance.report`
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

@@ -278,6 +278,11 @@ class ReportDeputy(Request[DeputyReport], entry=DEPUTY_ENTRY):
     """Asks an idle deputy for what clients need in advance. It does not begin to relay."""
 
 
+class MeasureRoundTrips(Request[dict[str, float]], entry=DEPUTY_ENTRY):
+    """Asks a deputy for an upper bound of its round trip to each citizen that it can reach, in
+    seconds. It does not begin to relay."""
+
+
 class ReportActivity(Request[tuple[Any, ...]], entry=HOST_ENTRY):
     """Asks a host for its plain `HostActivity`; with the turns of only one actor, if its encoded
     `key` is given."""

@@ -27,6 +27,7 @@ EXAMPLES: list[Request[Any]] = [
     requests.ReadEnvironment(),
     requests.SuperviseHosts(),
     requests.ReportDeputy(),
+    requests.MeasureRoundTrips(),
     requests.ReportActivity(key="sann"),
     requests.ReportWaits(key="sann"),
     requests.ReadOrigin(),

@@ -18,6 +18,7 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.coordinator.membership import placement
+from paxos_ray.coordinator.membership.distance import CoordinatorDistance, PlacedDeputy
 from paxos_ray.coordinator.membership.eviction import end_placeholder, occupy_after_exit
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.nodes import lost_nodes
@@ -58,7 +59,8 @@ class RelayPlacement:
         self._membership = membership
         self._nodes = membership.nodes
         self._needs = Needs(router.settings.num_cpus, router.settings.label_selector)
-        self._deputy: Peer | None = None  # if it is well placed, and has answered last time
+        self._deputy: PlacedDeputy | None = None  # if it is well placed, and answered last time
+        self.distance = CoordinatorDistance(router, lambda: self._deputy)
         self._holds_cpus = True
         self._deputy_moves = RateLimit(DEPUTY_MOVE_INTERVAL_S, asyncio.get_running_loop().time)
         self._deputy_moves.refill(DEPUTY_MOVE_BURST)
@@ -82,7 +84,7 @@ class RelayPlacement:
         should_leave = node is not None and nodes.should_leave(
             node, self._needs, self._for_deputy()
         )
-        self._deputy = None if node is None or should_leave else deputy
+        self._deputy = None if node is None or should_leave else PlacedDeputy(deputy, node)
         if not should_leave:
             return False
         may_stay = any(each.id == node for each in self._needs.eligible(nodes.all))
@@ -139,7 +141,7 @@ class RelayPlacement:
         self._membership.may_move = lambda: False
         assert self._deputy is not None
         with contextlib.suppress(RayError, NotAdmitted, TimeoutError):  # clients wake it, too
-            await asyncio.wait_for(self._deputy.alive.remote(), DEPUTY_TIMEOUT_S)
+            await asyncio.wait_for(self._deputy.peer.alive.remote(), DEPUTY_TIMEOUT_S)
         await announce(move)
         if move.startswith(_SLOW_MOVE):
             with contextlib.suppress(RayError, OSError, RuntimeError, ValueError):  # it comes back
