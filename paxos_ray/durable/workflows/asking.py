@@ -31,7 +31,7 @@ from paxos_ray.durable.calling.run_waiting import describe_wait, reply_to_reques
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.data.protocol import decode_reply
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
-from paxos_ray.durable.workflows.request_names import signal_name
+from paxos_ray.durable.workflows.request_names import describe_signal, queue_name, signal_name
 from paxos_ray.durable.workflows.run_waits import note_program_wait, submit_wait
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.machines.actors.calls import Change, Query, Store, change_of, query_of, wire_name
@@ -42,7 +42,7 @@ from paxos_ray.machines.actors.schema.request_rows import (
     reply_topic,
     request_id_for,
 )
-from paxos_ray.machines.actors.schema.run_rows import RunRecord, topic
+from paxos_ray.machines.actors.schema.run_rows import WAITING, RunRecord, topic
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.level import Feature
@@ -206,7 +206,10 @@ class Asking:
         else:
             if isinstance(found, bytes):
                 return found
-            reason = describe_wait(RunRecord._make(found))
+            run = RunRecord._make(found)
+            reason = describe_wait(run)
+            if run.state == WAITING and describe_signal(queue_name(self._name)) in run.note:
+                reason += ", so it may have read this one without calling reply or fail"
         raise timed_out(
             f"{self._handle!r} did not reply to {self._name!r} within {self._limit_s:g} s. "
             f"{reason}. The request was not withdrawn, so repeat it only with the same "
