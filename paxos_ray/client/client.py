@@ -509,6 +509,7 @@ class Client:
     def _adapt_to_network(self) -> None:
         is_distant = self.link.round_trip_s >= DISTANT_S
         self._calls.is_distant = is_distant
+        self._calls.round_trip_s = self.link.round_trip_s
         # On a slow network, followers learn of a commit several round trips after the leader.
         self.replica_reads.is_distant = is_distant
         self.events.prefers_leader |= is_distant

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.response import Response
@@ -50,6 +51,14 @@ TRANSFER_S = 1.0
 RETRY_DELAY_S = 0.02
 MAX_RETRY_DELAY_S = 0.5
 """The back-off after a failed call."""
+
+CONGESTED_ROUND_TRIPS = 4
+"""A round of the leader takes a limited number of batches, so many small ones queue up at the
+relay. If a call is unanswered for this long, a distant client keeps fewer in flight, which makes
+its batches larger."""
+
+LARGE_BYTES = 16 << 10
+"""Operations of this size gain nothing from batching."""
 
 PendingOperation = tuple[Operation, Response[Any]]
 """An operation or query, and its caller's response."""
@@ -138,6 +147,10 @@ class LeaderCalls:
         """Whether to send operations and short queries without waiting for earlier responses."""
         self.aligns_keepalives = False
         """Whether to send keepalives early, so that a process's clients share one disk write."""
+        self.round_trip_s = inf
+        """The network round-trip time to a distant relay."""
+        self._window = 2 * DISTANT_WINDOW  # reads and writes in flight: see `_adapt_window`
+        self._adapted_at = 0.0
         self._paused_at = 0.0  # when the last backoff started
         self._short, self._long = _QueryQueue(BATCH), _QueryQueue(1)
         self._opening = False
@@ -156,6 +169,8 @@ class LeaderCalls:
         """The next call to make. None if there is none at the time `now`."""
         if now < self.not_before:
             return None
+        if self.is_distant and now - self._adapted_at >= self.round_trip_s:
+            self._adapt_window(now)
         call = self._next(now)
         if call is not None:
             call.began = now
@@ -164,12 +179,18 @@ class LeaderCalls:
 
     def _next(self, now: float) -> LeaderCall | None:
         session = self.session
+        overlaps = self.is_distant and len(self.open) < self._window
+        is_large = (
+            self.is_distant and bool(self.waiting) and self.waiting[0][1].weight >= LARGE_BYTES
+        )
         if session is None:
             if self.waiting and not self._opening:
                 self._opening = True
                 return LeaderCall(OPEN)
         elif batch := (
-            session.repeat() or session.new(self.waiting, self.is_distant) or self._keepalive(now)
+            session.repeat()
+            or session.new(self.waiting, overlaps or is_large)
+            or self._keepalive(now)
         ):
             session.in_flight += 1
             self._keepalive_at = now + self._keepalive_s
@@ -179,7 +200,7 @@ class LeaderCalls:
         if self.inquiries:
             return LeaderCall(READ, limit_s=READ_TIMEOUT_S, inquiry=self.inquiries.popleft())
         for queue in (self._short, self._long):
-            if queue.waiting and (not queue.in_flight or self._may_overlap(queue)):
+            if queue.waiting and (not queue.in_flight or (overlaps and self._may_overlap(queue))):
                 queue.in_flight += 1
                 taken = [
                     queue.waiting.popleft()
@@ -188,10 +209,25 @@ class LeaderCalls:
                 return LeaderCall(READ, limit_s=READ_TIMEOUT_S, queries=taken, queue=queue)
         return None
 
+    def _adapt_window(self, now: float) -> None:
+        """Halve the window under congestion. Otherwise, grow it by one call per round trip."""
+        if self._is_congested(now):
+            self._window = max(1, min(self._window, len(self.open)) // 2)
+        else:
+            round_trips = round((now - self._adapted_at) / self.round_trip_s)
+            self._window = min(self._window + round_trips, 2 * DISTANT_WINDOW)
+        self._adapted_at = now
+
+    def _is_congested(self, now: float) -> bool:
+        for call in self.open:  # the oldest first
+            if call.batch is not None or call.queue is self._short:
+                return now - call.began > CONGESTED_ROUND_TRIPS * self.round_trip_s
+        return False
+
     def _may_overlap(self, queue: _QueryQueue) -> bool:
         """Whether to send another read while some are in flight. The leader answers all reads of a
         round in one turn, so their total size is limited."""
-        if not self.is_distant or queue is self._long or queue.in_flight >= DISTANT_WINDOW:
+        if queue is self._long or queue.in_flight >= DISTANT_WINDOW:
             return False
         return sum(len(call.queries) for call in self.open) < BATCH
 

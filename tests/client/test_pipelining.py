@@ -24,6 +24,7 @@ def saturated(is_distant=True, writes=0, reads=0, weight=1):
     calls = LeaderCalls()
     calls.session = ClientSession(Position(1, 1))
     calls._keepalive_s = 60.0
+    calls._keepalive_at = 60.0
     calls.is_distant = is_distant
     while True:
         calls.waiting.extend((INCREMENT, Response(weight)) for _ in range(writes))
