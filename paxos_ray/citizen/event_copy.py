@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from pathlib import Path
 
 from paxos_ray.storage.event_file import EventFile
@@ -31,12 +32,15 @@ class EventCopy:
                 file.add(added, known.events)
             return news, known.mark
 
-    def redact(self) -> bool:
-        """Remove the details that can quote an actor's data. Later exchanges spread the change.
-        Returns whether the file was rewritten."""
+    def redact(self, spared_s: float = 0.0) -> bool:
+        """Remove the details that can quote an actor's data, except from the events of the last
+        `spared_s` seconds. Later exchanges spread the change. Returns whether the file was
+        rewritten."""
         with self._lock:
             self._read_once()
-            self.known.merge(map(redacted, self.known.events))
+            now = time.time()
+            events = [event for event in self.known.events if not 0 <= now - event.time < spared_s]
+            self.known.merge(map(redacted, events))
             return self._file is None or self._file.replace(self.known.events)
 
     def _read_once(self) -> None:

@@ -44,6 +44,7 @@ log = logging.getLogger("paxos_ray")
 
 _SETTINGS_TIMEOUT_S = 30.0
 _SERVE_POLL_INTERVAL_S = 1.0
+_SCRUB_CHECK_TIMEOUT_S = 4.0
 _RELEASE_TIMEOUT_S = 1.0  # to end this process's session before a shutdown
 _COORDINATOR_DELAY_S = (
     2.0  # the coordinator may answer this much later than the citizens that it asks
@@ -438,6 +439,9 @@ class Island(IslandActors):
             final_flush = flush.final
             deadline = Deadline(limit_s)
         if current is not None and current.settings.storage is not None:
+            began = time.monotonic()
+            self._warn_of_pending_scrub(min(limit_s, _SCRUB_CHECK_TIMEOUT_S))
+            deadline.postpone(time.monotonic() - began)
             with contextlib.suppress(IslandShutDown, NotAdmitted, TimedOut):
                 event = event_now("shutdown", "info", "The island is being shut down on request.")
                 tell_coordinator(self._control, event)
@@ -446,6 +450,16 @@ class Island(IslandActors):
         if not isinstance(client.closed_by, IslandReplaced):
             kill_actors(self.name, client.coordinator, deadline.left_s(at_least=1.0), final_flush)
             client.close(shut_down_error(self.name))
+
+    def _warn_of_pending_scrub(self, timeout_s: float) -> None:
+        with contextlib.suppress(Exception):  # an island of any release must be able to shut down
+            citizens = self.status(timeout_s=timeout_s).citizens
+            if any(citizen.scrub_pending_s is not None for citizen in citizens):
+                log.warning(
+                    "the files of island %s may still contain erased data. Launch it again, and "
+                    "keep it running until its status shows no pending scrub",
+                    self.name,
+                )
 
     def singleton(
         self,

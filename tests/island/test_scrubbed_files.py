@@ -14,7 +14,7 @@ from paxos_ray import Limits, launch
 from paxos_ray.durable.calling import caller
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.wire.settings import CITIZEN
-from tests.durable.customers import marker, places_in
+from tests.durable.customers import Customer, marker, places_in
 from tests.durable.erased_files import await_scrub, fill_everything, places_by_file
 from tests.support.backup_files import unpacked_members
 from tests.support.soon import await_status, is_whole, until
@@ -24,6 +24,20 @@ pytestmark = [
     pytest.mark.usefixtures("cluster"),
     pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk"),
 ]
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
+def test_a_shutdown_warns_of_a_pending_scrub(name: str, tmp_path: Path, caplog: Any) -> None:
+    island = launch(name, 1, storage=tmp_path)
+    customers = island.actors("customers", Customer, hosts=1)
+    customers["ann"].move(marker("state"))
+    customers.erase("ann")
+    island.shutdown()
+    assert places_by_file(tmp_path)
+    assert "may still contain erased data" in caplog.text
+
+    island = launch(name, 1, storage=tmp_path)
+    assert island.status().citizens[0].scrub_pending_s is not None
 
 
 def test_no_citizen_keeps_erased_data(name: str, tmp_path: Path, monkeypatch: Any) -> None:

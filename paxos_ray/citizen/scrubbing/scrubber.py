@@ -36,6 +36,10 @@ DELAY_S = 90.0
 """The time from an erasure to its scrub. By then most callers have confirmed their stored replies
 or lost their sessions, and unused large values have expired."""
 
+LATE_EVENTS_S = 600.0
+"""Events from more than this long after the latest erasure keep their details. Every new replica
+scrubs, and would otherwise redact the events about the very failure that it repairs."""
+
 RETRY_DELAY_S = 10.0
 _POLL_INTERVAL_S = 0.25
 
@@ -254,7 +258,8 @@ class Scrubber:
         scrub.clear_log()
         scrub.clear_rows(waits_for_copies=not is_stopping)
         scrub.truncate_wals()
-        is_redacted = target.is_presumed or self._events.redact()
+        spared_s = self._state.applied_log.replica.erasure_age_ms / 1000 - LATE_EVENTS_S
+        is_redacted = target.is_presumed or self._events.redact(spared_s)
         if not is_redacted:
             raise Blocked("its event file cannot be written")
         with self._state.lock:

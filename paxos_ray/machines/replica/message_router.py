@@ -54,7 +54,7 @@ class MessageRouter:
 
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
-        *("erased_at", "latest_key", "needs_audit", "uploads", "values", "waiting"),
+        *("erased_at", "erased_stamp", "latest_key", "needs_audit", "uploads", "values", "waiting"),
     )
 
     def __init__(
@@ -64,6 +64,7 @@ class MessageRouter:
         self._alarms = alarms
         self.clock: ClockSetting | None = None
         self.erased_at: Position | None = None
+        self.erased_stamp = 0
         self.extra_calls = 0
         self.is_held = False
         self.needs_audit = False

@@ -332,6 +332,12 @@ class Replica:
         differ in it, and digests omit it too."""
         return self._objects.messages.erased_at
 
+    @property
+    def erasure_age_ms(self) -> int:
+        """The log time since the entry `erased_at`, or 0 if that is unknown."""
+        stamp = self._objects.messages.erased_stamp
+        return self.last_stamp - stamp if stamp else 0
+
     def due(self) -> int | None:
         """The least stamp (ms of log time) at which any entry would trigger something: an alarm, or
         the end of a session that an object listens to. None if there is none."""
@@ -388,7 +394,10 @@ class Replica:
             keys |= self._beside_keys()
             messages = self._messages()
             uploads = self._objects.messages.uploads.snapshot()
-        erased_at = self.erased_at if self.level >= Feature.SCRUB else None
+        erasure: dict[str, object] = {}
+        if self.erased_at is not None and self.level >= Feature.SCRUB:
+            erasure["erased at"] = tuple(self.erased_at)
+            erasure["erased stamp"] = self._objects.messages.erased_stamp
         return {
             "version": _VERSIONS.get(self.level, _VERSION),
             "applied": tuple(self.applied),
@@ -402,7 +411,7 @@ class Replica:
             **({} if self.clock is None else {"clock": self.clock}),
             **({"held": True} if self.is_held else {}),
             **({"quota": tuple(self.quota)} if self.quota.limit else {}),
-            **({} if erased_at is None else {"erased at": tuple(erased_at)}),
+            **erasure,
             **keys,
             **messages,
             **uploads,
@@ -464,6 +473,7 @@ class Replica:
             if "erased at" in snapshot:
                 erased_at = Position(*map(natural, snapshot["erased at"]))
                 restored._objects.messages.erased_at = erased_at
+                restored._objects.messages.erased_stamp = natural(snapshot.get("erased stamp", 0))
             if "keys" in snapshot:
                 restored._objects.keys.restore(snapshot["keys"])
             if "held keys" in snapshot:

@@ -59,6 +59,7 @@ class ErasureMethods(StoreBase):
         """Go on with the erasure of an actor, from an `ErasureCursor`. Returns an
         `ErasureProgress`."""
         self.island.erased_at = context.position
+        self.island.erased_stamp = context.stamp
         self._callers.erased_slots[slot_of(key)] = context.position
         searched = ErasureCursor._make(cursor)
         is_spared = searched.was_deleted and self._is_at_rest(key)

@@ -21,7 +21,9 @@ class IslandServices(Protocol):
     """Relates log time to the wall clock."""
 
     erased_at: Position | None
-    """See `Replica.erased_at`. It is no part of the state."""
+    """See `Replica.erased_at`."""
+    erased_stamp: int
+    """The log time of that entry."""
     extra_calls: int
     """The turns that this process has applied, less the commits that had them. It is only for
     statistics, and no part of the state."""
