@@ -98,11 +98,18 @@ def _runs(report: Report, folder: Path, trials: int) -> None:
             raise RuntimeError("this DBOS does not sync its commits, so it cannot be compared")
         for name, steps in (("one_step", 1), ("eleven_steps", 11)):
             times_ms = defaultdict[str, list[float]](list)
+            cpu_ms = defaultdict[str, list[float]](list)
             for _ in range(trials):
                 for system, program in ((ISLAND, island), (DBOS, dbos)):
+                    before_s = program.call("processor_s")
                     times_s = [program.call("run", steps) for _ in range(_RUNS_IN_A_TRIAL)]
                     times_ms[system].append(1e3 * median(times_s))
+                    used_s = program.call("processor_s") - before_s
+                    cpu_ms[system].append(1e3 * used_s / _RUNS_IN_A_TRIAL)
             _add_ratio(report, name, "over_dbos", "ms", times_ms)
+            report.details[f"embedded.{name}_cpu_ms"] = {
+                system: median(values) for system, values in cpu_ms.items()
+            }
 
 
 def _idle(report: Report, folder: Path, idle_s: float) -> None:
