@@ -12,9 +12,9 @@ import secrets
 from concurrent.futures import Future
 from functools import partial
 from math import inf
-from time import monotonic
 from typing import Any, Final, NamedTuple, cast
 
+from paxos_ray import real_time
 from paxos_ray.client import program_waits
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import AtHome
@@ -85,7 +85,7 @@ class Asking:
         self._handle = handle
         self._name = text("a request's name", name)
         self._limit_s = limit_of(timeout_s)
-        self._began = monotonic()
+        self._began = real_time.monotonic()
 
     def load(self, reply: bytes) -> Any:
         """Return the value in an encoded reply, or raise its error."""
@@ -226,7 +226,7 @@ class Asking:
     def _remaining_s(self) -> float | None:
         if self._limit_s is None:
             return None
-        return max(self._began + self._limit_s - monotonic(), 0.0)
+        return max(self._began + self._limit_s - real_time.monotonic(), 0.0)
 
     def _send_limit_s(self) -> float | None:
         """Even a very short timeout leaves the island time to accept the request."""
