@@ -100,7 +100,10 @@ def _table(
         }
         cells = (trips.get("etcd"), trips["island"], row.target)
         table.add_row(row.title, *("" if cell is None else f"{cell:.1f}" for cell in cells))
-    last_government, _ = user.call(work.status, NAME).governments[-1]
+    status = user.call(work.status, NAME)
+    last_government, _ = status.governments[-1]
+    if last_government != first_government:
+        report.details[f"{prefix}.last_events"] = " ".join(event.text for event in status.events)
     report.details[prefix] = {
         "ping_ms": ping_ms,
         "new_governments": last_government - first_government,
