@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from random import Random
 
 import pytest
 
@@ -10,7 +11,7 @@ from paxos_ray import Position
 from paxos_ray.coordinator.relaying.pulse_times import MIN_ANNOUNCE_DELAY_S, SAMPLES, PulseTimes
 from paxos_ray.machines import encode_batch
 from paxos_ray.wire.messages import WRITE
-from tests.support.fake_cluster import FakeCluster, simulated_loop, write
+from tests.support.fake_cluster import FakeCluster, longest_write, simulated_loop, write
 
 pytestmark = pytest.mark.slow
 
@@ -57,6 +58,23 @@ def test_large_writes_share_pulses(play):
         began = clock()
         await asyncio.gather(*(router.ask(WRITE, body) for body in bodies))
         assert clock() - began < 7 * ROUND_TRIP_S
+
+    play(script)
+
+
+def test_jitter_and_retransmissions_cause_no_election(play):
+    random = Random(1)
+
+    def way_s():
+        retransmission_s = 0.24 if random.random() < 0.01 else 0.0
+        return ROUND_TRIP_S / 2 + random.uniform(-0.005, 0.005) + retransmission_s
+
+    async def script(cluster, router):
+        government = router.known
+        for id in "bc":
+            router.members[id].handle._way_s = way_s
+        assert await longest_write(router, 120.0) > 0.24
+        assert router.known == government
 
     play(script)
 
