@@ -190,7 +190,10 @@ def names_in(url: str) -> list[str]:
     folder. Raises `StorageError`."""
     with _as_storage_error(url):
         if "://" not in url:
-            names = os.listdir(url) if os.path.isdir(url) else []
+            try:
+                names = os.listdir(url) if os.path.isdir(url) else []
+            except FileNotFoundError:  # `delete` in another process just removed the empty folder
+                return []
             return sorted(name for name in names if not name.startswith("."))
         from paxos_ray.storage.remote.files import list_names
 

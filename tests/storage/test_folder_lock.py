@@ -7,6 +7,7 @@ import pytest
 
 from paxos_ray.storage.backups import folder_lock
 from paxos_ray.storage.backups.folder_lock import FolderLock
+from paxos_ray.storage.locations import names_in
 from tests.support.clocks import time_with
 from tests.support.soon import until
 
@@ -54,3 +55,8 @@ def test_a_lock_with_heartbeats_does_not_expire(tmp_path, monkeypatch):
     waiter.acquire(print)
     waiter.release()
     assert polls == [True] * 3
+
+
+def test_a_folder_that_disappears_while_it_is_listed_is_empty(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.path.isdir", lambda _: True)
+    assert names_in(str(tmp_path / "removed")) == []

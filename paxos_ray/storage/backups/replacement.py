@@ -10,7 +10,7 @@ import logging
 import os
 import re
 from collections.abc import Callable, Collection
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Self
 
@@ -107,7 +107,8 @@ class Replacement:
         """The names of the values, naming keys, and drafts of killed backups."""
         names = names_in(self._folder)
         if not is_url(self._folder) and os.path.isdir(self._folder):
-            names += [path.name for path in Path(self._folder).glob(".*")]
+            with suppress(FileNotFoundError):  # another backup just removed the empty folder
+                names += [path.name for path in Path(self._folder).glob(".*")]
         return {name for name in names if FILE_NAME.fullmatch(name) or _DRAFT_NAME.fullmatch(name)}
 
     def _may_be_last_copy(self, name: str) -> bool:
