@@ -15,9 +15,7 @@ from paxos_ray.durable.workflows.execution import Execution, Misfit
 from paxos_ray.durable.workflows.history import History
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.replay import Replay
-from paxos_ray.durable.workflows.request_names import (
-    describe_signal,
-)
+from paxos_ray.durable.workflows.request_names import describe_signal
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments, MigrationFailed, UnknownObject
 

@@ -16,9 +16,7 @@ from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.calling.waiters import awaiting
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.workflows.relatives import read_family
-from paxos_ray.durable.workflows.request_names import (
-    REQUEST_MARK,
-)
+from paxos_ray.durable.workflows.request_names import REQUEST_MARK
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.keys import decode_key

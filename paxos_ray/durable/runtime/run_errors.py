@@ -24,10 +24,7 @@ from paxos_ray.durable.workflows.effects import Effects
 from paxos_ray.durable.workflows.execution import ContinueAsNew, Execution, Misfit
 from paxos_ray.durable.workflows.inbox import Inbox
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.durable.workflows.request_names import (
-    REQUEST_MARK,
-    request_id_in,
-)
+from paxos_ray.durable.workflows.request_names import REQUEST_MARK, request_id_in
 from paxos_ray.machines.actors.schema.run_rows import FAILED
 from paxos_ray.machines.errors import InvalidArguments, WrongRunState, format_error
 

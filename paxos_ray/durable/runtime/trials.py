@@ -18,9 +18,7 @@ from paxos_ray.durable.runtime.storing import Instance
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.history import History
-from paxos_ray.durable.workflows.request_names import (
-    describe_signal,
-)
+from paxos_ray.durable.workflows.request_names import describe_signal
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, StoredItem
 from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.pickling.changed_classes import Mismatch

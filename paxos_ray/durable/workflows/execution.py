@@ -51,10 +51,7 @@ from paxos_ray.durable.workflows.reaction import (
     fields_for_began,
     take_all,
 )
-from paxos_ray.durable.workflows.request_names import (
-    queue_name,
-    request_id_in,
-)
+from paxos_ray.durable.workflows.request_names import queue_name, request_id_in
 from paxos_ray.durable.workflows.step_attempts import StepAttempts
 from paxos_ray.durable.workflows.step_texts import describe_steps
 from paxos_ray.durable.workflows.steps import (
