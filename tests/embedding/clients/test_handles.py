@@ -8,6 +8,7 @@ import pytest
 from fastapi import FastAPI
 
 import paxos_ray
+import paxos_ray.testing
 from paxos_ray.http import router
 from tests.embedding.clients.orders import Item, Order, OutOfStock
 from tests.support.soon import SOON_S
