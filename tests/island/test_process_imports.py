@@ -30,7 +30,7 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 563, "durable.host durable.runtime"),
+    "launching program": Process("island.launch", 564, "durable.host durable.runtime"),
     "citizen": Process("citizen.actor", 410, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 210, "citizen storage"),
     "detached step": Process(

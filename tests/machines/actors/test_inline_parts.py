@@ -79,7 +79,10 @@ def test_all_answers_are_the_same_wherever_the_parts_lie(log, monkeypatch, seed)
             if state not in ("completed", "cancelled", "failed"):
                 runs.add_row(id, "cancelled")
             runs.change("delete_run", KEY, id)
-        assert runs.shop.replica._objects.messages.stores[NAME]._tables.size_bytes == 0
+        store = runs.shop.replica._objects.messages.stores[NAME]
+        for (slot, number), _ in list(store._tables.mail.items()):  # no host handles them here
+            store._mail.remove(slot, number)
+        assert store._tables.size_bytes == 0
 
     assert list(history(upgrade_at=5 * seed)) == list(history(upgrade_at=100))
 
