@@ -66,6 +66,14 @@ def measure(console: Console, round_trips_ms: Sequence[int], options: Options) -
     """Print a table for each round-trip time. Raises `NoNamespaces`."""
     delays.check()
     report = Report()
+    for round_trip_ms in round_trips_ms:
+        console.print(_on_new_cluster(round_trip_ms, options, report))
+    return report
+
+
+def _on_new_cluster(round_trip_ms: int, options: Options, report: Report) -> Table:
+    """Start both systems and measure them. Removing a delay cuts the links for a moment, so a
+    cluster is not reused."""
     with TemporaryDirectory() as folder, Cluster.up(len(MACHINES)) as cluster, ExitStack() as stack:
         user = cluster.client(HEAD)
         user.call(work.launch_stored, NAME, len(MACHINES), folder)
@@ -74,12 +82,9 @@ def measure(console: Console, round_trips_ms: Sequence[int], options: Options) -
         status = user.call(work.await_status, NAME, work.is_near)
         user.call(caller.deploy, address(work.machine_of(status, status.citizens[-1].id)))
         servers = start_etcd(stack, cluster, Path(folder)) if etcd.Etcd.installed() else []
-        for round_trip_ms in round_trips_ms:
-            faults = (round_trip_ms // 2, options.jitter_ms, options.loss_percent)
-            with delays.delayed(cluster.network, cluster.machines, *faults):
-                prefix = f"network.{round_trip_ms}ms"
-                console.print(_table(cluster, servers, options, report, prefix))
-    return report
+        faults = (round_trip_ms // 2, options.jitter_ms, options.loss_percent)
+        with delays.delayed(cluster.network, cluster.machines, *faults):
+            return _table(cluster, servers, options, report, f"network.{round_trip_ms}ms")
 
 
 def _table(
