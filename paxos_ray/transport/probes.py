@@ -188,9 +188,13 @@ class RelayNodeProbe:
             self._probing = spawn(self._probe(coordinator, port, deputy_port))
 
     async def _probe(self, line: Line, port: Port, deputy_port: Port) -> None:
+        clock = asyncio.get_running_loop().time
         echoed = send_echo(line)
+        sent_at = clock()
         await asyncio.sleep(ECHO_AFTER_S)
         silent = () if echoed.is_set() else await silent_ports((port, deputy_port))
-        if port in silent and not echoed.is_set():
+        # A saturated link delays the echo and the probe, but other responses still arrive.
+        has_received = clock() - sent_at > line.silent_s
+        if port in silent and not (echoed.is_set() or has_received):
             self.on_cut_off()
         await asyncio.sleep(PROBE_INTERVAL_S)

@@ -153,7 +153,9 @@ def _check_line(relay: Peer, ask_report: _AskReport) -> None:
     echoed = send_echo(line)
 
     def close_if_broken(report: Progress | DeputyReport) -> None:
-        if report.line != line.address or not echoed.is_set():
+        # Behind large writes, an echo is late although other responses keep arriving.
+        is_silent = not echoed.is_set() and line.silent_s >= CHECK_AFTER_S
+        if report.line != line.address or is_silent:
             line.close()
 
     def done(report: Any, error: Exception | None) -> None:

@@ -40,7 +40,7 @@ def test_a_port_behind_a_firewall_is_not_used(monkeypatch: pytest.MonkeyPatch) -
 class QuietLine:
     """A line whose calls have no answers, except perhaps for echoes."""
 
-    silent_s = 1.0
+    silent_s = 3_600.0
 
     def __init__(self, ip: str, echoes: bool = False) -> None:
         self.address, self._echoes = (ip, 0, b""), echoes
@@ -63,6 +63,21 @@ def test_a_client_gives_up_a_coordinator_whose_node_is_silent(silent: bool, echo
 
     asyncio.run(play())
     assert bool(lost) == (silent and not echoes)
+
+
+def test_a_client_keeps_a_coordinator_that_responds_during_the_probe() -> None:
+    lost: list[bool] = []
+
+    async def play() -> None:
+        nodes, coordinator, deputy = RelayNodeProbe(), QuietLine("one"), QuietLine("other")
+        nodes.on_cut_off = lambda: lost.append(True)
+        with port(silent=True) as nodes._ports[coordinator], port() as nodes._ports[deputy]:
+            nodes.check(coordinator, deputy)
+            coordinator.silent_s = 0.0
+            await nodes._probing
+
+    asyncio.run(play())
+    assert not lost
 
 
 def test_the_timeout_follows_the_latency_but_ignores_one_outlier(monkeypatch) -> None:

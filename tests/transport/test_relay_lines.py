@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.lines.line import connect
+from paxos_ray.lines.line import Line, connect
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.transport import relay_lines
 from paxos_ray.transport.line_rpc import ECHO, line_methods
@@ -50,10 +50,16 @@ def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("to", ["coordinator", "deputy"])
-@pytest.mark.parametrize("fault", ["none", "silent", "elsewhere"])
-def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, fault: str) -> None:
+@pytest.mark.parametrize("fault", ["none", "late echo", "silent", "elsewhere"])
+def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(
+    to: str, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_broken = fault in ("silent", "elsewhere")
+    echoes = fault in ("none", "elsewhere")
+    monkeypatch.setattr(Line, "silent_s", relay_lines.CHECK_AFTER_S if fault == "silent" else 0.0)
+
     def echo(argument: bytes, answer: Respond) -> None:
-        if fault != "silent":
+        if echoes:
             answer(argument, None)
 
     async def scenario() -> None:
@@ -65,13 +71,13 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(to: str, f
         link.failover.choose_relay = lambda *_: False  # type: ignore[method-assign]
         relay.line = line = await connect(await server.listen("127.0.0.1"), SOON_S)
         relay.address = line.address if fault != "elsewhere" else ("127.0.0.1", 1, b"another")
-        relay.echoes = fault != "silent"
+        relay.echoes = echoes
         link.fail_over(relay_lines.CHECK_AFTER_S, lost=False)
         await until_async(lambda: relay.asked)
         # The timers of an event loop run in order, however late they are.
-        limit_s = 2 * relay_lines.ECHO_GRACE_S if fault == "none" else SOON_S
+        limit_s = SOON_S if is_broken else 2 * relay_lines.ECHO_GRACE_S
         await asyncio.wait((line.closed,), timeout=limit_s)
-        assert line.closed.done() == (fault != "none")
+        assert line.closed.done() == is_broken
         assert relay.asked == ["progress" if to == "coordinator" else "ReportDeputy"]
         server.close()
         await until_async(lambda: line.closed.done() and not server.lines)

@@ -27,6 +27,11 @@ HUNG_TIMEOUT_S = 0.1
 HUNG_REQUEST_INTERVAL_S = 1.0
 """The least time between two requests to a hung citizen."""
 
+MIN_BYTES_PER_S = 200_000
+MAX_TRANSFER_S = 5.0
+"""After packet loss, a working connection can be this slow. A citizen that responds to probes gets
+the time to receive a pulse at that rate, up to the maximum."""
+
 
 class CitizenCalls:
     """Calls the citizens `members`, and those that `discovery` finds. `failures` is told of calls
@@ -69,7 +74,9 @@ class CitizenCalls:
                 return
             member.probed_at, limit_s = now, HUNG_TIMEOUT_S
         else:
-            self.patience.expect(len(request), now)
+            size = len(request)
+            self.patience.expect(size, now)
+            member.transfer_until = now + min(size / MIN_BYTES_PER_S, MAX_TRANSFER_S)
             limit_s = self._limit_s * self.patience.stretch
         answer = PendingAnswer(member, done, self._failures, now, limit_s)
         member.citizen.submit("receive", (request,), answer.answered)

@@ -222,6 +222,8 @@ class FailureDetector:
                     self._extend(member, since, now)
                 elif (stretch := self._patience.stretch) > 1 and now - since < QUIET_S * stretch:
                     self._extend(member, since, now)  # it may be reading or storing a large entry
+                elif now < member.transfer_until:
+                    self._extend(member, since, now)
                 else:
                     self._check_line(member, now)
                 member.excused_at = now

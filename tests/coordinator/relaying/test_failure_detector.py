@@ -7,11 +7,13 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from paxos_ray.coordinator.relaying import failure_detector as detector_module
+from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
 from paxos_ray.coordinator.relaying.failure_detector import FailureDetector
 from paxos_ray.coordinator.relaying.members import LOST, Member, PendingAnswer
 from tests.support.fake_cluster import SimulatedLoop
@@ -395,5 +397,22 @@ def test_a_silent_line_is_closed_only_if_its_citizen_stays_idle(events, is_close
                 await setup.watch._check(setup.first)
         assert line.is_closed == is_closed == ("citizen c0" in caplog.text)
         assert setup.suspected == []
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("size", "is_closed"), [(100, True), (1 << 20, False)])
+def test_a_line_is_not_closed_while_a_large_pulse_may_be_in_transit(size, is_closed) -> None:
+    async def scenario() -> None:
+        setup = Setup("there", "there")
+        member = setup.first
+        line = member.citizen.line = SilentLine()
+        member.citizen.submit = Mock()
+        calls = CitizenCalls({member.id: member}, Mock(), Mock(), limit_s=60.0)
+        calls.deliver(member.id, bytes(size), Mock())
+        for _ in range(2):
+            await asyncio.sleep(1.1 * detector_module.QUIET_S)
+            await setup.watch._check(member)
+        assert line.is_closed == is_closed
 
     run(scenario)
