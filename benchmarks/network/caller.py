@@ -87,11 +87,12 @@ def time_island(kind: str, threads: int, seconds: float) -> list[float]:
         "read": counter.value,
         "large": lambda: values.put("large", bytes(LARGE_BYTES)),
         "call": lambda: accounts[token_hex(8)].deposit(),
+        "burst": lambda: _use_all_slots(accounts),
         "query": lambda: stored[next(stored_keys)].read(),
         "start": lambda: accounts[token_hex(8)].job.start().result(),
         "run": lambda: accounts[token_hex(8)].job(),
     }
-    if kind in ("call", "query", "run"):
+    if kind in ("call", "burst", "query", "run"):
         _use_all_slots(accounts)
     return _latencies_s(calls[kind], threads, seconds)
 

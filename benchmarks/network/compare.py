@@ -46,6 +46,7 @@ ROWS = {
     "reads_64": Row("reads from 64 threads", "read", 64, 3.2),
     "first_call": Row("first call of an actor", "call", 1, 5.3),
     "first_query": Row("first query", "query", 1, 3.5),
+    "bursts_4": Row("1,000 actor calls each from 4 threads", "burst", 4, None),
     "run_started": Row("a one-step run, started", "start", 1, 6.3),
     "run_called": Row("a one-step run, called", "run", 1, 7.5),
     "runs_16": Row("one-step runs from 16 threads", "start", 16, 10),

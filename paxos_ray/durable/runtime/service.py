@@ -18,6 +18,7 @@ from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, set_outcome, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.interfaces import DISTANT_S
 from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ClientPort, ask_island, call_store
@@ -408,6 +409,7 @@ class HostService:
         if self._has_joined:
             with self._lock:
                 self.host.store.level = self._client.level
+                self.host.store.is_distant = self._client.link.round_trip_s >= DISTANT_S
                 self.host.flush(real_time.monotonic())
                 self._workers.wake()
                 if self._rest is not None and self.host.rests_until() < self._rests_until:

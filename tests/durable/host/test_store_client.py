@@ -8,8 +8,9 @@ import pytest
 
 from paxos_ray.durable.data.protocol import BATCH_BYTES
 from paxos_ray.durable.host.slots import Actor, Slot
-from paxos_ray.durable.host.store_client import MAX_LINGER_S, StoreClient
+from paxos_ray.durable.host.store_client import MAX_COMMITS, MAX_LINGER_S, StoreClient
 from paxos_ray.machines.actors.schema.answers import NewActorEvent
+from paxos_ray.machines.actors.schema.run_rows import RunRow
 
 
 @pytest.mark.parametrize(
@@ -72,3 +73,22 @@ def test_an_owner_check_confirms_only_its_own_read() -> None:
         store.flush(0, 0)
         reads.pop()(answers, None)
     assert confirmed == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("is_distant", "has_runs", "backlog_s", "in_flight"),
+    [(True, True, 0, MAX_COMMITS), (False, True, 0, 1), (True, False, 0, 1), (True, True, 0.01, 1)],
+)
+def test_small_commits_overlap_only_for_runs_on_a_slow_network(
+    is_distant: bool, has_runs: bool, backlog_s: float, in_flight: int
+) -> None:
+    writes = []
+    island = SimpleNamespace(write=lambda operation, size, done: writes.append(done))
+    store = StoreClient("carts", "host", island, *[lambda *_: None] * 3)
+    store.is_distant = is_distant
+    for index in range(2 * MAX_COMMITS):
+        batch = store.batch(Slot(index, 1, 0, 0, {}))
+        if has_runs:
+            batch.runs.append(RunRow(index, "key", "id", "work", "running"))
+        store.flush(now=index, backlog_s=backlog_s)
+    assert len(writes) == in_flight
