@@ -14,6 +14,7 @@ from paxos_ray.durable.host.item_reads import ItemReads
 from paxos_ray.durable.host.outcomes import OutcomeRecorder
 from paxos_ray.durable.host.placeholders import Placeholders
 from paxos_ray.durable.host.queries_on_copies import QueriesOnCopies
+from paxos_ray.durable.host.schedules import Schedules
 from paxos_ray.durable.host.turns import Turns
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.actors.turns.callers import ActorCallers
@@ -133,7 +134,7 @@ def lost_calls_go_unnoticed(patch: pytest.MonkeyPatch) -> None:
     plant(patch, Placeholders, "_fail_messages", "if is_message and", "if False and")
 
 
-@mutant(ONCE, run=actors)
+@mutant(ONCE, ANSWERS, run=actors)
 def unconfirmed_call_recovered(patch: pytest.MonkeyPatch) -> None:
     """Kept calls: a new host runs one that an earlier host may have answered."""
     plant(patch, Placeholders, "_recover", "if kept.is_confirmed:", "if True:")
@@ -175,7 +176,8 @@ def query_without_a_read(patch: pytest.MonkeyPatch) -> None:
 @mutant(TIMERS, run=actors)
 def cancelled_timer_runs(patch: pytest.MonkeyPatch) -> None:
     """A timer runs although it was cancelled or replaced after it had fired."""
-    plant(patch, Turns, "_advance_first", "turn.timer is not None and", "False and")
+    plant(patch, Turns, "_advance_first", "_is_withdrawn(turn.timer, actor)", "False")
+    patch.setattr(Schedules, "is_outdated", lambda *_: False)  # it expects an active timer
 
 
 @mutant(STATE, ONCE, run=actors)
