@@ -122,7 +122,7 @@ def _notes(prospect: Prospect) -> list[str]:
     if prospect.refused is not None:
         return [f"Cannot be recovered: {prospect.refused}."]
     if prospect.lives:
-        return ["A majority is alive, so recovery only restarts the coordinator. No data is lost."]
+        return ["A majority is intact, so nothing is lost. Recovery only restarts the coordinator."]
     lines = [f"The recovered island continues after position {prospect.goes_on_after}."]
     if prospect.decided is not None:
         lines.append(f"Committed by the recovery: {prospect.decided}.")
