@@ -3,13 +3,23 @@
 from uuid import uuid4
 
 import pytest
-from pydantic import Field, validate_call
+from pydantic import Field
 
 import paxos_ray
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
+
+# `validate_call` refers to its module's globals. In a test module, these lead to pytest's session.
+VALIDATED = """
+from pydantic import Field, validate_call
+
+class Order:
+    @validate_call
+    def validated(self, begin: int = Field(2, alias="start")):
+        return begin
+"""
 
 
 def echo(value):
@@ -28,10 +38,6 @@ class Order:
         notes.append(count)
         self.seen.append(gift)
         return gift, notes
-
-    @validate_call
-    def validated(self, begin: int = Field(2, alias="start")):
-        return begin
 
     @paxos_ray.query
     def history(self, most: int = Field(9)):
@@ -61,6 +67,11 @@ def test_calls_messages_queries_and_the_constructor_get_defaults(order):
     assert order.place(3, gift=None, notes=[0]) == (None, [0, 3])
     order.place.send(4)
     until(lambda: order.history() == [False, False, True, None, False])
+
+
+def test_validate_call_supplies_its_own_defaults(paxos_island, project):
+    shop = project.release({"shop/orders.py": VALIDATED})
+    order = paxos_island.actors("orders", shop.Order, hosts=1)[1]
     assert (order.validated(), order.validated(start=3)) == (2, 3)
 
 
