@@ -17,3 +17,10 @@ def island() -> Iterator[testing.LocalIsland]:
     with testing.island() as made:
         yield made
     outside.end_test()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def clean_outside() -> Iterator[None]:
+    """Keep a test that creates its own island from leaving notes for the next file."""
+    yield
+    outside.reset()

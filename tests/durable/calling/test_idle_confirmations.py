@@ -29,5 +29,6 @@ def test_replies_are_confirmed_to_a_replacement_host(paxos_island: Any, monkeypa
     customers.erase("ann")
     assert stored_places() == {"reply"}
 
+    monkeypatch.setattr(caller, "CONFIRM_ALL_DELAY_S", 0.05)  # the slot may have no host yet
     confirm().__self__._loop.call_soon_threadsafe(confirm())
     until(lambda: not stored_places())
