@@ -216,6 +216,20 @@ def test_neither_a_timer_nor_a_daemon_thread_ends_a_hold(embed, tmp_path, caplog
         run.result(SOON_S)
 
 
+def test_a_timer_cannot_replace_a_failure_before_the_next_tick(
+    embed, tmp_path, caplog, monkeypatch
+):
+    jobs = embed().actors("jobs", Timed)
+    with monkeypatch.context() as patch:
+        patch.setattr(stop_guard.StopGuard, "tick", lambda _: None)
+        press_ctrl_c()
+        run = jobs["a"].expire.start(tmp_path)
+        until(lambda: "failed while the program is stopping" in caplog.text)
+        run.signal("go", None)
+        time.sleep(0.7)
+        assert run.status().state == "running"
+
+
 @pytest.mark.parametrize("drains", [False, True])
 def test_failed_calls_block_their_actor_only_once(embed, tmp_path, threads, monkeypatch, drains):
     monkeypatch.setattr(program_stop, "BRIEF_HOLD_S", 0.5, raising=False)

@@ -104,6 +104,8 @@ class StopGuard:
         if attempt.is_over or not (is_stopping or needs_delay):
             return False
         if is_stopping:
+            with self._lock:  # a timeout may fire before the next tick
+                self._turns.runs.defers_mail = self._defers_mail
             self.stop.log_held(describe(self._group, attempt), entry.error)
         with self._lock:
             self._steps.suspend(attempt)
