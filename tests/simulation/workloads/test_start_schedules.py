@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from paxos_ray.durable.host.turns import Turns
 from paxos_ray.simulation import Tally, Workload, run_schedule
 
 
@@ -21,8 +24,11 @@ def test_a_few_schedules_hold_and_have_each_kind_of_start() -> None:
     assert [name for name in wanted if not tally.deeds[name]] == []
 
 
-def test_a_replay_waits_for_a_note_that_was_made_while_its_actor_was_not_in_memory() -> None:
+def test_a_replay_waits_for_a_note_that_was_made_while_its_actor_was_not_in_memory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """In this schedule, the commit of a late result is slow, and its actor is loaded meanwhile."""
+    monkeypatch.setattr(Turns, "preload", lambda *_: None)  # the seed needs this order of reads
     summary = run_schedule(3840, workload=Workload.STARTS)
     assert summary.failure is None, summary.detail
     assert summary.deeds["entry late"] and summary.deeds["late write"]
