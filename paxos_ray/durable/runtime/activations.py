@@ -417,13 +417,17 @@ def _stored_actor(turn: Turn, loaded: LoadedRun) -> Outcome:
 
 
 def _pass_on_cancellation(turn: Turn, execution: Execution) -> None:
-    """The run continues as new. If this turn has brought a cancellation that the method has not got
-    yet, leave it in the turn, and the host delivers it again. Any other entry is used up."""
+    """The run continues as new, which uses up the turn's entry unless that is a cancellation that
+    the method has not received. The entry stays in the turn: if the host aborts this activation,
+    it must deliver the entry again."""
     entry = turn.delivery.entry
     is_cancellation = entry is not None and entry.kind == journal.CANCEL
-    if execution.is_cancelled or not is_cancellation:
-        entry = None
-    turn.delivery = RunDelivery(entry, turn.delivery.continuations + 1, turn.delivery.signals)
+    turn.delivery = RunDelivery(
+        entry,
+        turn.delivery.continuations + 1,
+        turn.delivery.signals,
+        outlasts_continuation=is_cancellation and not execution.is_cancelled,
+    )
 
 
 def _with_effects(outcome: Outcome, effects: Effects) -> Outcome:

@@ -73,3 +73,8 @@ def test_a_host_that_has_lost_its_slot_takes_no_outcome_of_a_stopped_process() -
 
 def test_cleanup_waits_for_a_step_that_times_out_together_with_the_one_that_fails() -> None:
     tally_of(range(382, 383))
+
+
+def test_a_signal_survives_a_timeout_of_the_activation_that_continues_as_new() -> None:
+    summary = run_schedule(317, workload=Workload.WORKFLOWS)
+    assert summary.failure is None, summary.detail
