@@ -135,7 +135,7 @@ BUGS = {
         2, "Leases and timers never end.", ObjectRegistry, "tick", "due <= stamp", "False"
     ),
     "ticks_after_the_entry": Bug(
-        78,
+        250,
         "A lease that ends at a stamp still holds for the entry with that stamp.",
         ObjectRegistry,
         "tick",
