@@ -42,6 +42,7 @@ COMMITS = {
     "0.13.0": "17fc7adda6574e676e250d40d436df00c18e62d7",
     "0.14.0": "f366aed85c7771bd3acf8af03eade862fcaa9ca2",
     "0.15.0": "ac1458b02fef9b5f2e19a4bed3371260508df420",
+    "0.16.0": "e54786345576c3c3f5263a0c0420206b2a43a4e3",
 }
 """The commit of each release, oldest first."""
 
