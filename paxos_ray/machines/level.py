@@ -21,7 +21,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level at which every log starts. A client also assumes it until the first response."""
 
-LEVEL: Final = 20
+LEVEL: Final = 21
 """The highest level that this release supports."""
 
 OLDEST_SERVED: Final = 18

@@ -216,7 +216,8 @@ def test_the_first_release_loads_a_snapshot_and_makes_the_same_digests() -> None
 def test_each_feature_has_a_known_level_that_is_a_plain_integer() -> None:
     levels = [level for name, level in vars(Feature).items() if name.isupper()]
     assert {type(level) for level in levels} == {int}, "levels are stored and sent"
-    assert set(levels) == set(range(FIRST + 1, LEVEL + 1))
+    # A release opens its level before it adds the first feature.
+    assert {*levels, LEVEL} == set(range(FIRST + 1, LEVEL + 1))
 
 
 @pytest.mark.slow
