@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from paxos_ray import UnknownIsland
 from tests.cluster import work
 from tests.cluster.client import Client
 from tests.cluster.network import NoNamespaces
-from tests.cluster.nodes import HEAD, Cluster
+from tests.cluster.nodes import HEAD, QUICK_HEALTH_CHECKS, Cluster
 
 NODES = 4
 MUST = "PAXOS_RAY_NAMESPACES"
@@ -35,9 +37,17 @@ def pytest_runtest_teardown(nextitem: pytest.Item | None) -> None:
 
 @pytest.fixture(scope="session")
 def lasting() -> Iterator[Cluster]:
-    """A head and `NODES` nodes, possibly broken by an earlier test: use `nodes` instead."""
+    """A head and `NODES` nodes, possibly broken by an earlier test: use `nodes` instead.
+
+    Its health checks are quick, so the files that test the loss of a node override this fixture.
+    """
+    yield from shared_cluster(NODES, QUICK_HEALTH_CHECKS)
+
+
+def shared_cluster(nodes: int, more: Mapping[str, str]) -> Iterator[Cluster]:
+    """Run a cluster for a `lasting` fixture. The arguments are those of `Cluster.up`."""
     try:
-        cluster = Cluster.up(NODES)
+        cluster = Cluster.up(nodes, more)
     except NoNamespaces as error:
         if os.environ.get(MUST):
             raise
@@ -59,7 +69,8 @@ def name(nodes: Cluster) -> Iterator[str]:
     """A name for an island, which is shut down after the test."""
     yield (chosen := f"island-{uuid.uuid4().hex[:8]}")
     nodes.restore()
-    nodes.client(HEAD).call(work.shutdown, chosen)
+    with suppress(UnknownIsland):  # the test has shut it down
+        nodes.client(HEAD).call(work.shutdown, chosen)
 
 
 @pytest.fixture

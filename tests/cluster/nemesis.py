@@ -16,7 +16,7 @@ from contextlib import contextmanager, nullcontext
 from random import Random
 
 from tests.cluster.network import address
-from tests.cluster.nodes import HEAD, Cluster
+from tests.cluster.nodes import HEAD, QUICK_HEALTH_CHECKS, Cluster
 
 ISLAND = "chaos"
 PORTS = (29_000, 29_099)
@@ -104,7 +104,7 @@ def run(
 
     began = time.monotonic()
     loses = {"all", "rpc"} & set(faults.split(","))
-    with Cluster.up(nodes, {RPC: RPC_EXAMPLE} if loses else {}) as cluster:
+    with Cluster.up(nodes, QUICK_HEALTH_CHECKS | ({RPC: RPC_EXAMPLE} if loses else {})) as cluster:
         options = (f"--citizens={citizens}", f"--address={cluster.address}", PATIENT)
         codes = [_command(cluster, "launch", ISLAND, *options, "--ports={}-{}".format(*PORTS))]
         if not any(codes):

@@ -34,13 +34,17 @@ MORE = "environment"
 NETWORK = "PAXOS_RAY_NETWORK"
 """The environment variable that identifies a process's cluster, since several may be running."""
 
-# How quickly Ray declares an unresponsive node dead. With the defaults, it takes a minute.
-NOTICES = {
+QUICK_HEALTH_CHECKS = {
     "RAY_health_check_initial_delay_ms": "2000",
     "RAY_health_check_period_ms": "500",
     "RAY_health_check_timeout_ms": "1000",
     "RAY_health_check_failure_threshold": "3",
 }
+"""Pass as `more` to `Cluster.up` to have Ray declare a silent node dead after 4 s, not a minute.
+
+This hides any wait for Ray's verdict, so do not use it to test or measure the loss of a node.
+"""
+
 # Ray's setting for how long its processes wait for a lost head, as in `cluster.yaml`.
 WAITS = {"RAY_gcs_rpc_server_reconnect_timeout_s": "600"}
 
@@ -322,7 +326,6 @@ class Cluster:
         path = [str(ROOT), *filter(None, [kept.get("PYTHONPATH")])]
         return {
             **kept,
-            **NOTICES,
             **WAITS,
             "PYTHONPATH": os.pathsep.join(path),
             "RAY_AUTH_MODE": "token",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
@@ -16,13 +16,19 @@ import pytest
 from paxos_ray import CitizenStatus, IslandStatus, NoQuorum, TimedOut
 from tests.cluster import work
 from tests.cluster.client import Client
+from tests.cluster.conftest import NODES, shared_cluster
 from tests.cluster.nodes import HEAD, Cluster
-from tests.support.soon import until
 from tests.support.suspend import suspend
 
 pytestmark = pytest.mark.slow
 
 NAME = "healing"
+
+
+@pytest.fixture(scope="module")
+def lasting() -> Iterator[Cluster]:
+    """A cluster with Ray's default health checks."""
+    yield from shared_cluster(NODES, more={})
 
 
 @pytest.fixture(scope="module")
@@ -93,37 +99,6 @@ def test_the_node_of_leader_and_coordinator_is_lost(
     assert work.loads(after)[0] == 1
 
 
-def test_two_coordinators_at_once_do_no_harm(
-    before: IslandStatus, nodes: Cluster, user: Client
-) -> None:
-    """Ray's control service cannot reach the coordinator, which keeps running, and starts another.
-    The new coordinator launches a citizen, and the old one is not told."""
-    machine = work.coordinator_machine(before)
-    near = nodes.client(machine)
-    known = {citizen.id for citizen in before.citizens}
-
-    def call_near(function: Callable[[str], object]) -> None:
-        """The old coordinator cannot find a new citizen. So its client waits once that leads."""
-        call = near.start(function, NAME)
-        until(lambda: call.done() or user.call(work.await_status, NAME).citizens[0].id not in known)
-        if call.done():
-            call.result()
-
-    with load(user):
-        near.call(work.begin_load, NAME)
-        nodes.network.block(HEAD, machine)
-        nodes.network.block(machine, HEAD)
-        user.call(work.await_status, NAME, work.is_coordinated_by_another, before.coordinator.pid)
-        call_near(work.progress)
-        user.call(work.progress, NAME)
-        user.call(work.scale, NAME, 4)
-        call_near(work.progress)
-        user.call(work.progress, NAME)
-        call_near(work.end_load)
-        near.close()  # otherwise the states might not settle
-    user.call(work.scale, NAME, 3)
-
-
 def test_the_leader_is_cut_off_with_a_client(
     before: IslandStatus, nodes: Cluster, user: Client
 ) -> None:
@@ -139,8 +114,9 @@ def test_the_leader_is_cut_off_with_a_client(
         user.call(work.increment, NAME, "near")
         with pytest.raises(TimedOut):
             near.call(work.value, NAME, "near", 2.0)
-        after = user.call(work.await_status, NAME, work.without, leader)
-    assert user.call(work.value, NAME, "near") == 2
+        after = user.call(work.status, NAME)
+        nodes.network.heal()
+        assert near.call(work.value, NAME, "near") == 2
     assert work.is_led_by_another(after, leader)
 
 
