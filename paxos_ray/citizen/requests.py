@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -40,6 +41,7 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         requests.ExchangeEvents.handler(
             lambda request: status.event_copy.exchange(request.events, request.since)
         ),
+        requests.ProbeProcess.handler(_probe_process),
         requests.CountReads.handler(lambda _: citizen.replica_queries.answered),
         requests.ReadKeptLog.handler(read_kept_log),
         requests.BeginSnapshot.handler(lambda request: snapshots.begin_snapshot(request.streamed)),
@@ -51,6 +53,12 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         pages_handler(snapshots.read_pages),
         requests.WriteErasure.handler(write_erasure),
     ]
+
+
+def _probe_process(request: requests.ProbeProcess) -> bool:
+    from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers  # imports Ray
+
+    return asyncio.run(process_answers(request.address, PROCESS_TIMEOUT_S))
 
 
 def pages_handler(read: Callable[[PageRequest], PagePart | None]) -> Handler:

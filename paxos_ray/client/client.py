@@ -25,7 +25,7 @@ from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import home, home_client
-from paxos_ray.client.interfaces import DISTANT_S, Caller, Link, ProcessEnded
+from paxos_ray.client.interfaces import DISTANT_S, Caller, CallFailed, Link, ProcessEnded
 from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.level_gate import LevelGate
 from paxos_ray.client.reads.read_batches import Consistency
@@ -46,12 +46,14 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import kind_in_name, without_key
+from paxos_ray.retry import spawn
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     InvalidArgument,
     IslandShutDown,
     NoQuorum,
     NotAdmitted,
+    PaxosError,
     RayNotInitialised,
     TimedOut,
 )
@@ -74,6 +76,8 @@ CHECK_INTERVAL_S = 0.025
 IDLE_CHECK_INTERVAL_S = 0.5
 """How often the connection is checked when no calls are pending."""
 
+_LIMITS_RETRY_DELAY_S = 1.0
+_LIMITS_TIMEOUT_S = 5.0
 _FRESH_S = 0.2  # see `Client.fresh`
 _NO_QUERIES = seal([])
 
@@ -115,6 +119,7 @@ class Client:
         self.link = link
         self.limits = Limits()
         """The island's limits, or the defaults until the island has reported them."""
+        self._has_limits = False
         self.flow_control = FlowControl()
         self._loop = shared_loop()
         self.replica_reads = ReplicaReads(
@@ -479,16 +484,30 @@ class Client:
         self._dispatch()
         if self._closed is None:
             self.fetch_limits()
+            if self._gate is not None:  # the island is on Ray
+                self._loop.call_later(_LIMITS_RETRY_DELAY_S, self._retry_limits)
             await self.link.keep_line(self._on_relay_lost)
 
     def fetch_limits(self) -> None:
         """Request the island's limits. Must be called on the event loop."""
         ReadLimits().send(self.coordinator.ask, self._on_limits)
 
+    def _retry_limits(self) -> None:
+        """Keep asking for the limits until a relay responds, as the coordinator may be lost."""
+
+        async def retry() -> None:
+            with suppress(CallFailed, PaxosError):
+                call = await in_thread(self.link.query, ReadLimits())
+                self._on_limits(await in_thread(call.wait, _LIMITS_TIMEOUT_S), None)
+            self._loop.call_later(_LIMITS_RETRY_DELAY_S, self._retry_limits)
+
+        if not self._has_limits and self._closed is None:
+            spawn(retry())
+
     def _on_limits(self, limits: Any, error: Exception | None) -> None:
         """Replace the default limits with the ones that the island reported."""
         if error is None:
-            self.limits = limits
+            self.limits, self._has_limits = limits, True
             self.flow_control.set_limit(limits.client_bytes)
         elif isinstance(error, NotAdmitted):
             self.close(error)

@@ -16,6 +16,7 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
+from paxos_ray.wire.requests import Request
 from paxos_ray.wire.signing import Credentials
 
 
@@ -308,6 +309,12 @@ class Link(Protocol):
         """Switch to a coordinator whose island has the given `root`.
 
         Like `follow`, returns the error to close the client with, or None.
+        """
+
+    def query(self, query: str | Request[Any], *arguments: Any) -> Any:
+        """Call a read-only method of the coordinator, or send it a request, from any thread.
+
+        The returned call has `RemoteCall.wait`. The deputy answers it if the coordinator is lost.
         """
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:

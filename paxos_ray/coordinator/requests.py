@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ray
+
 from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
 from paxos_ray.coordinator.maintenance.polling import Poller
 from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
@@ -26,7 +28,17 @@ def coordinator_handlers(
             await router.events.share()
         return to_rows(router.events.known.events)
 
+    async def brief_deputy(request: requests.BriefDeputy) -> requests.Briefing:
+        news = await router.changed.wait(request.news, requests.BRIEFING_INTERVAL_S)
+        return requests.Briefing(
+            news=news,
+            node=str(ray.get_runtime_context().get_node_id()),
+            voters=() if router.government is None else tuple(router.government.parliament),
+            hosts=hosts.addresses.copy(),
+        )
+
     return Handlers(
+        requests.BriefDeputy.handler(brief_deputy),
         requests.ReadLimits.handler(lambda _: router.settings.limits),
         requests.ReadSamples.handler(
             lambda request: tuple(tuple(sample) for sample in poller.samples(request.since))

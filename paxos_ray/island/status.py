@@ -138,6 +138,8 @@ class CitizenStatus:
 class CoordinatorStatus:
     """The coordinator's status.
 
+    While the coordinator is lost, this describes the deputy that acts for it, and an alarm says so.
+
     Attributes:
         pid: The coordinator's process ID.
         node_id: The ID of its Ray node.
@@ -293,6 +295,7 @@ class IslandStatus:
 
     #### Alarms about the island
 
+    - The coordinator does not respond, and its deputy is acting for it.
     - A citizen is much slower than the others because of its disk, CPU or network.
     - A citizen could not restart from its file. The alarm lasts an hour.
     - A citizen has returned after an absence and is failing to install the state.

@@ -143,6 +143,12 @@ class LocalLink(Link):
         return self.end()
 
     @override
+    def query(self, query: str | Request[Any], *arguments: Any) -> Any:
+        if isinstance(query, str):
+            return getattr(self.coordinator, query).remote(*arguments)
+        return self.coordinator.request(query)
+
+    @override
     def fail_over(self, silent_s: float, lost: bool) -> bool:
         return False
 

@@ -83,6 +83,10 @@ class Failover:
             self._deputy_suspected = True
             self._start_lookup(time.monotonic())
 
+    def look_for_deputy(self) -> None:
+        """Start a lookup of the deputy, unless one is running. Any thread may call this."""
+        self._start_lookup(time.monotonic())
+
     def _choose_relay(self, silent_s: float, lost: bool) -> bool:
         now = time.monotonic()
         needs_deputy = self.deputy is None or self._deputy_suspected

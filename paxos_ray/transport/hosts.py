@@ -16,6 +16,7 @@ from paxos_ray.transport.citizens import CitizenPeer
 from paxos_ray.transport.environments import RayEnvironments
 from paxos_ray.transport.line_rpc import Done
 from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.queries import Query
 from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.transport.starter import Connect
 from paxos_ray.transport.tasks import RayTasks
@@ -45,10 +46,14 @@ class RayHosts(RayTasks):
     unheard_errors = None
 
     def __init__(
-        self, island: str, coordinator: Callable[[], Peer], connect: Connect | None
+        self,
+        island: str,
+        coordinator: Callable[[], Peer],
+        query: Callable[..., Query],
+        connect: Connect | None,
     ) -> None:
         self._island, self._coordinator = island, coordinator
-        self.environments = RayEnvironments(island, coordinator, connect)
+        self.environments = RayEnvironments(island, coordinator, query, connect)
         self._peers: dict[str, HostPeer] = {}
         self._waiting: dict[str, list[tuple[str, tuple[Any, ...], Done]]] = {}
 

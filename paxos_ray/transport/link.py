@@ -37,6 +37,7 @@ from paxos_ray.transport.lookup import (
     successor,
 )
 from paxos_ray.transport.peer import Peer
+from paxos_ray.transport.queries import Query
 from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
 from paxos_ray.transport.ray_internals import NO_ACTOR, is_serializing_value
 from paxos_ray.transport.relay_lines import RelayLines
@@ -51,6 +52,7 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.messages import ReplicaRoster, roster_of
 from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.requests import Request
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR
 from paxos_ray.wire.signing import Credentials
 
@@ -92,8 +94,8 @@ class RayLink(RayConnection):
         self._reopen = reopen
         self._citizen_peers = CitizenPeers() if citizens is None else citizens
         self._relay_lines = RelayLines(lambda: self.failover, lambda: self.end() is None)
-        self.value_stores = RayValueStores(lambda: self.coordinator, self.citizen)
-        self.hosts = RayHosts(island, lambda: self.coordinator, reopen)
+        self.value_stores = RayValueStores(self.query, self.citizen)
+        self.hosts = RayHosts(island, lambda: self.coordinator, self.query, reopen)
         self._use(coordinator)
 
     def _use(self, coordinator: Peer) -> None:
@@ -105,6 +107,10 @@ class RayLink(RayConnection):
     def relay(self) -> Any:
         """The coordinator, or its deputy while the coordinator is unavailable."""
         return self.failover.relay
+
+    def query(self, query: str | Request[Any], *arguments: Any) -> Query:
+        """See `Link.query`."""
+        return Query(self.failover, query, *arguments)
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:
         """See `Link.fail_over`. Also checks the line if calls are pending."""
@@ -216,7 +222,7 @@ class RayLink(RayConnection):
     def roster(self) -> ReplicaRoster | None:
         """See `Link.roster`. Asks the coordinator first, then Ray."""
         try:
-            progress: Progress = self.coordinator.progress.remote().wait(_ROSTER_TIMEOUT_S)
+            progress: Progress = self.query("progress").wait(_ROSTER_TIMEOUT_S)
             if progress.government is not None:
                 roster = roster_of(progress.government)
                 living = tuple(id for id in roster.citizens if id in progress.living)

@@ -46,6 +46,9 @@ PROBE_INTERVAL_S = 0.2
 MEASURE_INTERVAL_S = 1.0
 """The minimum time between a client's measurements of its round trips to the relays."""
 
+PROCESS_TIMEOUT_S = 1.5
+"""How long a host or a raylet has to respond to a probe of its process."""
+
 _POLL_INTERVAL_S = 0.002
 
 _HTTP2_HELLO = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"

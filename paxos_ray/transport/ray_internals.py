@@ -328,6 +328,7 @@ class ActorRecord(NamedTuple):
         is_unsubmitted: True until the actor's creator has requested a process for it.
         labels: The actor's label selector.
         group: The actor's placement group.
+        is_pending: Whether Ray is still creating the actor. `node` is then where it is trying to.
     """
 
     resources: Resources
@@ -336,6 +337,7 @@ class ActorRecord(NamedTuple):
     is_unsubmitted: bool = False
     labels: Mapping[str, str] = {}
     group: PlacementGroup | None = None
+    is_pending: bool = False
 
 
 class Demand(NamedTuple):
@@ -383,7 +385,9 @@ async def actor_record(handle: Any) -> ActorRecord:
         found[id].placement_group_id or ray.PlacementGroupID.nil().binary()
     )
     group = None if group_id.is_nil() else PlacementGroup(group_id)
-    return ActorRecord(resources, place.node_id.hex(), address, is_unsubmitted, labels, group)
+    is_pending = found[id].state == found[id].PENDING_CREATION
+    node = place.node_id.hex()
+    return ActorRecord(resources, node, address, is_unsubmitted, labels, group, is_pending)
 
 
 @uses_private_ray("move the coordinator off a slow node")

@@ -338,7 +338,7 @@ class IslandReport:
     unusable_files: dict[str, str] = field(default_factory=dict)  # citizen -> where and why
     is_embedded: bool = False
     is_visited: bool = False  # whether the embedded island was opened only by a command
-    # An embedded island's alarms, by name.
+    # The alarms of an embedded island or an acting deputy, by name.
     program_alarms: dict[str, str] = field(default_factory=dict)
     foreign_files: dict[str, str] = field(default_factory=dict)  # node ID -> one path
     distance: str = ""  # see `CoordinatorDistance.report`

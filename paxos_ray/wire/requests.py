@@ -27,7 +27,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.wire.environments import Origin
 from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.events import Mark, Rows
-from paxos_ray.wire.reports import CitizenReport, DeputyReport
+from paxos_ray.wire.reports import CitizenReport, DeputyReport, RayAddress
 from paxos_ray.wire.settings import Limits
 
 A_co = TypeVar("A_co", covariant=True)
@@ -191,6 +191,12 @@ class ExchangeEvents(Request[tuple[Rows, Mark]], entry=CITIZEN_SIDE_ENTRY):
     since: Mark | None
 
 
+class ProbeProcess(Request[bool], entry=CITIZEN_SIDE_ENTRY):
+    """Asks whether the process at a gRPC address responds to the citizen."""
+
+    address: RayAddress
+
+
 class CountReads(Request[int], entry=CITIZEN_ENTRY):
     """Asks how many reads the citizen has served without the leader."""
 
@@ -308,6 +314,31 @@ class SuperviseHosts(Request[None], entry=COORDINATOR_ENTRY):
     """Asks the coordinator to read the durable actor stores now, since a group may need hosts."""
 
 
+class Briefing(TypedDict):
+    """What the deputy must know in advance to act for the coordinator.
+
+    Attributes:
+        news: The coordinator's change counter.
+        node: The ID of the coordinator's node.
+        voters: The IDs of the voters.
+        hosts: The gRPC address of each running host, by ID.
+    """
+
+    news: int
+    node: str
+    voters: tuple[str, ...]
+    hosts: dict[str, RayAddress]
+
+
+BRIEFING_INTERVAL_S: Final = 0.5
+
+
+class BriefDeputy(Request[Briefing], entry=COORDINATOR_ENTRY):
+    """Asks for a briefing after the change numbered `news`, or after `BRIEFING_INTERVAL_S`."""
+
+    news: int
+
+
 # -- to the deputy, a host and a starter -------------------------------------------------------
 
 
@@ -320,6 +351,16 @@ class MeasureRoundTrips(Request[dict[str, float]], entry=DEPUTY_ENTRY):
 
     Times are in seconds. The request does not make the deputy start relaying.
     """
+
+
+class AskDeputy(Request[Any], entry=DEPUTY_ENTRY):
+    """Asks a deputy to answer a read-only call to the coordinator's `method`, or a `REQUEST`.
+
+    The response is None unless the deputy is acting for a lost coordinator.
+    """
+
+    method: str
+    arguments: tuple[Any, ...]
 
 
 class ReportActivity(Request[tuple[Any, ...]], entry=HOST_ENTRY):

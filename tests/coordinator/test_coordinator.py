@@ -105,7 +105,7 @@ def test_a_new_island_delays_its_deputy_only_without_a_second_node(
     asyncio.run(Coordinator._appoint(founder))
     delays_s = [call.args[0] for call in sleep.await_args_list]
     assert (coordinator_module.DEPUTY_DELAY_S in delays_s) == is_delayed
-    founder._appointed.assert_awaited_once()
+    assert founder._appointed.await_count == (1 if is_delayed else 2), "once before it is shaped"
 
 
 async def sweeps_of_a_coordinator(sweep: Any) -> Any:

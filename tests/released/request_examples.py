@@ -13,6 +13,7 @@ EVENTS = ((1.5, "backup", "info", "A backup was written."),)
 EXAMPLES: list[Request[Any]] = [
     requests.ReportStatus(with_digest=True),
     requests.ExchangeEvents(events=EVENTS, since=("copy", 3)),
+    requests.ProbeProcess(address=("node", 10_002)),
     requests.CountReads(),
     requests.ReadKeptLog(since=Position(2, 7), id="b", cookie="bb"),
     requests.BeginSnapshot(streamed=True),
@@ -26,7 +27,9 @@ EXAMPLES: list[Request[Any]] = [
     requests.ReadEvents(new=EVENTS),
     requests.ReadEnvironment(),
     requests.SuperviseHosts(),
+    requests.BriefDeputy(news=7),
     requests.ReportDeputy(),
+    requests.AskDeputy(method="survey", arguments=(False, 2.0)),
     requests.MeasureRoundTrips(),
     requests.ReportActivity(key="sann"),
     requests.ReportWaits(key="sann"),

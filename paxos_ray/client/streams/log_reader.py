@@ -12,7 +12,7 @@ import random
 from concurrent.futures import Future
 
 from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
-from paxos_ray.client.event_loop import Waker, shared_loop
+from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.interfaces import CallFailed, Link, ProcessEnded
 from paxos_ray.client.streams.cursor import MAX_RETRY_DELAY_S, RETRY_DELAY_S, Cursor
 from paxos_ray.core.position import Position
@@ -104,12 +104,14 @@ class LogReader:
         A position beyond the end fails the cursor. Raises `IslandShutDown` or `RayNotInitialised`.
         """
         answer: ClientAnswer | None = None
+        call = result_of(self._link.coordinator, "read", seal([]), limit_s=LONG_POLL_S)
         while answer is None:
             try:
-                call = result_of(self._link.coordinator, "read", seal([]), limit_s=5 * LONG_POLL_S)
                 answer = unseal(await call)
             except Exception as error:  # noqa: BLE001 - `_raise_or_back_off` decides
                 await self._raise_or_back_off(error)
+                # The coordinator may be lost. A query reaches its deputy, but needs a thread.
+                call = in_thread(lambda: self._link.query("read", seal([])).wait(5 * LONG_POLL_S))
         self.cursor.begin(answer.position)
         self.cursor.check(answer.position)
 

@@ -2,7 +2,8 @@
 
 Each group's store lists the hosts that should exist (`machines.actors.turns.hosts`), and their IDs
 are the names of their Ray actors. The supervisor therefore keeps no state of its own, and two
-concurrent coordinators do no harm. Giving up on a host that only appeared dead is also safe.
+concurrent coordinators do no harm. Giving up on a host that only appeared dead is also safe. The
+deputy runs a supervisor of its own while the coordinator is lost.
 """
 
 from __future__ import annotations
@@ -12,14 +13,13 @@ import contextlib
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RpcError
 
-from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.coordinator.maintenance.host_environments import (
     FIELDS,
     CannotStart,
@@ -27,6 +27,7 @@ from paxos_ray.coordinator.maintenance.host_environments import (
 )
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
 from paxos_ray.coordinator.maintenance.host_placement import has_own_strategy, host_needs, scheduled
+from paxos_ray.coordinator.maintenance.host_probes import SILENT, HostProbes
 from paxos_ray.coordinator.maintenance.host_room import host_in_the_way
 from paxos_ray.coordinator.maintenance.step_shortages import ShortageWatch
 from paxos_ray.coordinator.membership import placement
@@ -45,14 +46,13 @@ from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.retry import Backoff, spawn
+from paxos_ray.retry import Backoff, Deadline, spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import HostPeer
 from paxos_ray.transport.killed_actors import await_exit
-from paxos_ray.transport.probes import process_answers
+from paxos_ray.transport.node_probes import choose_responsive, raylet_address
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
-from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import UpgradeNeeded
@@ -70,16 +70,8 @@ UNSETTLED_POLL_INTERVAL_S = 0.1
 An island without durable actors is not polled.
 """
 
-PING_S = 0.5
-PROBE_TIMEOUT_S = 1.5
-"""The ping interval and probe timeout for hosts.
-
-If a ping is a full interval late, the host's process is probed. The host is declared dead if the
-probe times out twice. An actor method cannot block the probe.
-"""
-
-INTRODUCTION_TIMEOUT_S = 5.0
-"""How often to probe a running host that has not yet responded to a new coordinator."""
+INTRODUCTION_TIMEOUT_S = 1.0
+"""How often to probe a host that has not yet introduced itself, or the node that it starts on."""
 
 NO_ROOM_S = 15.0
 """How long a new host waits for Ray before an outdated one is stopped, if that makes room."""
@@ -90,7 +82,6 @@ FIRST_START_S = 120.0
 SWEEP_INTERVAL_S = 1.0
 """The interval between sweeps for detached step processes that should have exited."""
 
-_SILENT = "its process does not answer"
 _UNKNOWN_TO_RAY = "Ray no longer has its process"
 _DIES_IN_IMPORT = (
     "its process keeps ending while it starts. A module of the application may crash it, or need "
@@ -100,9 +91,19 @@ _BEFORE_RECOVERY = "it ran before the recovery"
 
 
 class HostSupervisor:
-    """Keeps the hosts of all durable actor groups running."""
+    """Keeps the hosts of all durable actor groups running.
 
-    def __init__(self, router: Router, membership: Membership) -> None:
+    `suspects` holds the addresses of hosts that have just ignored a probe, by ID. If they ignore
+    another, they are removed without the help of Ray's control service.
+    """
+
+    def __init__(
+        self, router: Router, membership: Membership, suspects: Mapping[str, RayAddress] = {}
+    ) -> None:
+        self._suspects = dict(suspects)
+        self._probes = HostProbes(router)
+        self.addresses: dict[str, RayAddress] = {}
+        """The gRPC address of each host that has introduced itself, by ID."""
         self._router = router
         self._membership = membership
         self._nodes = membership.nodes
@@ -154,9 +155,19 @@ class HostSupervisor:
             if any(host.id in self._inherited for host in group.hosts)
         ]
 
-    async def run(self) -> None:
-        """Run forever."""
-        is_new_launch = not was_restarted()
+    def close(self) -> None:
+        """Stop watching the hosts, once `run` has been cancelled. They keep running."""
+        for task in (
+            *self._tasks.values(),
+            *self._freeing.values(),
+            self._dismissing,
+            self._sweeping,
+        ):
+            if task is not None:
+                task.cancel()
+
+    async def run(self, is_new_launch: bool) -> None:
+        """Run forever. `is_new_launch` means that the listed hosts stopped with the island."""
         while True:
             self._changed.clear()
             try:
@@ -263,6 +274,7 @@ class HostSupervisor:
             leaves_by_plan = id in had_joined and not task.done()
             task.cancel()
             self._homes.pop(id, None)
+            self.addresses.pop(id, None)
             ending = (
                 self._flush_and_kill(id) if leaves_by_plan else asyncio.to_thread(self._kill, id)
             )
@@ -316,6 +328,11 @@ class HostSupervisor:
         """Start a host if it is new, and report when it dies."""
         backoff, error = self._backoffs[name, version], None
         try:
+            if (address := self._suspects.pop(id, None)) is not None:
+                if not await self._probes.answers_second_probe(address):
+                    self._events.on_lost(name, id, SILENT, was_watched=True)
+                    await self._remove(name, id, None)
+                    return
             actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
             if actor is None and not has_joined:
                 await asyncio.sleep(
@@ -331,11 +348,14 @@ class HostSupervisor:
                 error = await self._watch(name, id, actor, backoff, has_joined)
             elif has_joined and id not in self._inherited:
                 self._events.on_lost(name, id, _UNKNOWN_TO_RAY)
-            await self._ask(change_of(name, Store.remove, id, error))
-            self._changed.set()
+            await self._remove(name, id, error)
         except Exception as failure:  # noqa: BLE001 - the next poll tries again
             log.warning("island %s: host %s of %r: %s", self._router.island, id, name, failure)
             await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _remove(self, name: str, id: str, error: str | None) -> None:
+        await self._ask(change_of(name, Store.remove, id, error))
+        self._changed.set()
 
     async def _watch(
         self, name: str, id: str, actor: Any, backoff: Backoff, has_joined: bool
@@ -347,14 +367,18 @@ class HostSupervisor:
         peer = HostPeer(actor, self._router.credentials)
         introducing = asyncio.ensure_future(peer.introduce.remote())
         try:
-            limit_s = INTRODUCTION_TIMEOUT_S if has_joined else NO_ROOM_S
-            while not (await asyncio.wait([introducing], timeout=limit_s))[0]:
+            make_room = Deadline(NO_ROOM_S)
+            while not (await asyncio.wait([introducing], timeout=INTRODUCTION_TIMEOUT_S))[0]:
                 has_joined = id in self._joined
-                if not has_joined:
-                    await self._make_room(name, id, actor)
-                elif not await _lives((await actor_record(actor)).address):
-                    self._events.on_lost(name, id, _SILENT)
+                record = await actor_record(actor)
+                if has_joined and await self._is_lost(name, id, record.address):
+                    self._events.on_lost(name, id, SILENT)
                     return None
+                if not has_joined and await self._is_stranded(name, record.node):
+                    return None
+                if not has_joined and make_room.expired:
+                    await self._make_room(name, id, actor)
+                    make_room = Deadline(NO_ROOM_S)
             introduction: HostIntroduction = introducing.result()
             if introduction.error is not None:
                 backoff.next_s()
@@ -363,8 +387,13 @@ class HostSupervisor:
             self._changed.set()
             # After a recovery, a host may remember commits that the island has lost.
             how = "" if introduction.republic == self._router.republic else _BEFORE_RECOVERY
+            if (address := introduction.ray_address) is not None:
+                self.addresses[id] = address
+                self._router.changed.notify()  # brief the deputy
             while not how:
-                how = await _check(peer, introduction, partial(self._note_answer, id))
+                how = await self._probes.check(peer, address, partial(self._note_answer, id))
+                if how == SILENT and await self._must_stay(name, id, address):
+                    how = ""
             self._events.on_lost(name, id, how, was_watched=how != _BEFORE_RECOVERY)
         except (RpcError, GetTimeoutError):  # Ray's control service is down, not the host
             raise
@@ -385,6 +414,29 @@ class HostSupervisor:
             introducing.cancel()
             peer.close()
         return None
+
+    async def _is_lost(self, name: str, id: str, address: RayAddress | None) -> bool:
+        return not (await self._probes.lives(address) or await self._must_stay(name, id, address))
+
+    async def _must_stay(self, name: str, id: str, address: RayAddress | None) -> bool:
+        """Return whether a silent host is only cut off from this relay, and fits no other node.
+
+        Its successors would run on the same node, and be removed one after another.
+        """
+        _, node = self._homes.get(id, (name, ""))
+        if address is None or self._has_other_node(name, node):
+            return False
+        return await self._probes.is_reachable_by_voters(address)
+
+    async def _is_stranded(self, name: str, node: str) -> bool:
+        """Return whether Ray is starting a host on a lost node, although another has capacity."""
+        if not self._has_other_node(name, node):
+            return False
+        return not await self._probes.lives(await raylet_address(node))
+
+    def _has_other_node(self, name: str, node: str) -> bool:
+        needs = self._needs.get(name)
+        return needs is not None and any(n.id != node for n in needs.with_room(self._nodes.all))
 
     def _max_startup_deaths(self, name: str) -> int:
         """Return how many startup deaths show that a group's hosts cannot start.
@@ -419,10 +471,7 @@ class HostSupervisor:
         if needs.reserved or not self._nodes.all:  # pick up resources freed by a dead host
             await self._nodes.refresh()
         if not has_own_strategy(options):
-            leaving = {host.id for host in self._groups[name].hosts if host.outdated}
-            homes = (home for host, home in self._homes.items() if host not in leaving)
-            occupied = [node for group, node in homes if group == name]
-            node = self._nodes.choose(needs, self._suitable_nodes(), occupied)
+            node = await choose_responsive(partial(self._choose_node, name, id, needs))
             self._homes[id] = name, node or ""
         options = {
             **scheduled(options, needs, node, self._nodes),
@@ -436,6 +485,17 @@ class HostSupervisor:
         arguments = router.island, router.republic, settings, router.credentials, name, id
         starter = await self.environments.find_starter(name, deployment)
         return await self.environments.create_host(name, starter, options, arguments)
+
+    def _choose_node(
+        self, name: str, id: str, needs: placement.Needs, without: Collection[str]
+    ) -> str | None:
+        """Choose a host's node, and note it so that hosts starting concurrently are spread out."""
+        ignored = {id, *(host.id for host in self._groups[name].hosts if host.outdated)}
+        homes = (home for host, home in self._homes.items() if host not in ignored)
+        occupied = [node for group, node in homes if group == name]
+        node = self._nodes.choose(needs, self._suitable_nodes(), occupied, without)
+        self._homes[id] = name, node or ""
+        return node
 
     async def _read_deployment(self, name: str) -> dict[str, Any]:
         return await self._ask(query_of(name, Store.deployment, FIELDS))
@@ -457,40 +517,3 @@ class HostSupervisor:
     async def _ask(self, call: StoreCall[T]) -> T:
         client = registry.connect(self._router.island, self._router.credentials)
         return await call_store_async(client, call)
-
-
-async def _check(
-    peer: HostPeer, introduction: HostIntroduction, on_answer: Callable[[Fields], None]
-) -> str:
-    """Ping a host, and probe its process if the ping fails or is late.
-
-    Returns how the host's loss was detected, or "" if it is alive. `on_answer` is called even for a
-    late response.
-    """
-    outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-
-    def done(activity: Fields, error: Exception | None) -> None:
-        outcome.set_result(error)
-        if error is None:
-            on_answer(activity)
-
-    peer.ask("ping", (PING_S,), done)
-    await asyncio.wait([outcome], timeout=2 * PING_S)
-    if outcome.done() and (outcome.result() is None or isinstance(outcome.result(), ProcessEnded)):
-        return "" if outcome.result() is None else "its process ended"
-    if introduction.ray_address is None:
-        await asyncio.sleep(PING_S)
-        return ""
-    lives = await _lives(introduction.ray_address)
-    return "" if lives else "its connection was closed" if outcome.done() else _SILENT
-
-
-async def _lives(address: RayAddress | None) -> bool:
-    """Return whether a process responds to a probe.
-
-    Without an address, assumes that it is alive, because only Ray can report its death.
-    """
-    if address is None:
-        return True
-    probe = partial(process_answers, address, PROBE_TIMEOUT_S)
-    return await probe() or await probe()  # this process may have been the slow one

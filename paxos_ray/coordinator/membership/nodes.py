@@ -313,9 +313,18 @@ class Nodes:
         targets = [node for node in self.targets(self.needs) if node.id not in without]
         return placement.move(self.eligible, homes, self.here, targets, leaving)
 
-    def choose(self, needs: Needs, suitable: Suitable, occupied: Iterable[str]) -> str | None:
-        """Choose the node for a host or relay. Returns None if no node has capacity."""
-        among = suitable(needs.with_room(self.all))
+    def choose(
+        self,
+        needs: Needs,
+        suitable: Suitable,
+        occupied: Iterable[str],
+        without: Container[str] = (),
+    ) -> str | None:
+        """Choose the node for a host or relay. Returns None if no node has capacity.
+
+        The nodes in `without` are excluded.
+        """
+        among = suitable(needs.with_room(node for node in self.all if node.id not in without))
         return placement.choose(self.all, occupied, None, self.shunned(), among=among)
 
     def should_leave(self, home: str, needs: Needs, suitable: Suitable) -> bool:

@@ -71,9 +71,10 @@ class RelayPlacement:
         citizens = self._membership.homes()
         return partial(placement.for_deputy, citizens=citizens, coordinator=self._nodes.here)
 
-    def deputy_node(self) -> str | None:
-        """Choose the node for a new deputy."""
-        return self._nodes.choose(self._needs, self._for_deputy(), self._membership.homes())
+    def deputy_node(self, without: Collection[str] = ()) -> str | None:
+        """Choose the node for a new deputy, except for the nodes in `without`."""
+        homes = self._membership.homes()
+        return self._nodes.choose(self._needs, self._for_deputy(), homes, without)
 
     async def on_deputy(
         self, deputy: Peer, node: str | None = None, clients: Collection[str] = ()

@@ -62,6 +62,11 @@ class EventLog(EventRecorder):
         self._postponed: list[IslandEvent] | None = None
         self._closed = False
 
+    def include_past(self) -> None:
+        """Have a deputy fetch earlier events too, because it now reports them."""
+        self.is_deputy = False
+        self._contacts = {}
+
     def hold(self) -> None:
         """Buffer new events until `release` is called."""
         self._postponed = []

@@ -9,10 +9,69 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from paxos_ray.coordinator.maintenance import host_environments, hosts
+from paxos_ray.coordinator.maintenance import host_environments, host_probes, hosts
+from paxos_ray.coordinator.membership.placement import Needs
+from paxos_ray.coordinator.witnesses import Verdict
 from paxos_ray.wire.reports import Node
 from tests.durable.group_summary import SUMMARY
 from tests.support.soon import SOON_S
+
+
+def router(**methods):
+    return Mock(**{"ask": AsyncMock(), "government": None, **methods})
+
+
+def test_a_supervisor_that_was_cut_off_does_not_blame_its_hosts(monkeypatch):
+    network = SimpleNamespace(is_cut=True)
+
+    async def read_after_healing(*_):
+        network.is_cut = False
+
+    probe = AsyncMock(side_effect=lambda *_: not network.is_cut)
+    monkeypatch.setattr(host_probes, "process_answers", probe)
+    probes = host_probes.HostProbes(router(ask=read_after_healing))
+    assert asyncio.run(probes.lives(("host", 1)))
+    assert probe.call_count == 2
+
+
+def test_a_suspect_is_removed_without_rays_control_service(monkeypatch):
+    monkeypatch.setattr(hosts, "HostEvents", Mock())
+    monkeypatch.setattr(hosts, "find_named", Mock(side_effect=OSError("the head is down")))
+    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=False))
+    supervisor = hosts.HostSupervisor(router(), Mock(), {"h-1": ("host", 1)})
+    supervisor._ask = ask = AsyncMock()
+    asyncio.run(supervisor._keep("carts", "h-1", 1, has_joined=True))
+    ask.assert_called_once_with(("carts", "actors.remove", ("h-1", None)))
+
+
+@pytest.mark.parametrize(
+    ("nodes", "verdict", "stays"),
+    [("a", Verdict.REACHABLE, True), ("a", Verdict.LOST, False), ("ab", Verdict.REACHABLE, False)],
+)
+def test_a_host_behind_a_broken_link_stays_only_if_it_fits_no_other_node(
+    nodes, verdict, stays, monkeypatch
+):
+    monkeypatch.setattr(host_probes, "ask_witnesses", AsyncMock(return_value=verdict))
+    membership = Mock(nodes=Mock(all=[Node(id, "", "", 1.0) for id in nodes]))
+    supervisor = hosts.HostSupervisor(router(), membership)
+    supervisor._needs["carts"], supervisor._homes["h-1"] = Needs(), ("carts", "a")
+    assert asyncio.run(supervisor._must_stay("carts", "h-1", ("host", 1))) is stays
+
+
+def test_a_host_that_is_pending_on_a_lost_node_is_replaced(monkeypatch):
+    pending = SimpleNamespace(introduce=SimpleNamespace(remote=asyncio.Future), close=lambda: None)
+    monkeypatch.setattr(hosts, "HostPeer", lambda *_: pending)
+    monkeypatch.setattr(hosts, "find_named", Mock())
+    monkeypatch.setattr(hosts, "INTRODUCTION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(hosts, "actor_record", AsyncMock(return_value=Mock(node="a")))
+    monkeypatch.setattr(hosts, "raylet_address", AsyncMock(return_value=("a", 1)))
+    monkeypatch.setattr(host_probes, "process_answers", probe := AsyncMock(side_effect=[1, 0, 0]))
+    membership = Mock(nodes=Mock(all=[Node(id, "", "", 1.0) for id in "ab"]))
+    supervisor = hosts.HostSupervisor(router(), membership)
+    supervisor._needs["carts"], supervisor._ask = Needs(), AsyncMock()
+    asyncio.run(asyncio.wait_for(supervisor._keep("carts", "h-1", 1, has_joined=False), SOON_S))
+    supervisor._ask.assert_called_once_with(("carts", "actors.remove", ("h-1", None)))
+    assert probe.call_count == 3
 
 
 def test_a_host_without_an_introduction_is_given_up_only_when_probes_fail(
@@ -22,13 +81,15 @@ def test_a_host_without_an_introduction_is_given_up_only_when_probes_fail(
     monkeypatch.setattr(hosts, "HostPeer", lambda *_: frozen)
     monkeypatch.setattr(hosts, "HostEvents", Mock())
     monkeypatch.setattr(hosts, "find_named", Mock())
-    monkeypatch.setattr(hosts, "NO_ROOM_S", 0.01)
+    monkeypatch.setattr(hosts, "INTRODUCTION_TIMEOUT_S", 0.01)
     records = chain([Mock(address=None)], repeat(Mock()))  # at first, Ray does not give the port
     monkeypatch.setattr(hosts, "actor_record", AsyncMock(side_effect=records))
-    monkeypatch.setattr(hosts, "process_answers", probe := AsyncMock(side_effect=[1, 0, 1, 0, 0]))
+    monkeypatch.setattr(
+        host_probes, "process_answers", probe := AsyncMock(side_effect=[1, 0, 1, 0, 0])
+    )
 
     async def main() -> None:
-        supervisor, removed = hosts.HostSupervisor(Mock(), Mock()), asyncio.Future()
+        supervisor, removed = hosts.HostSupervisor(router(), Mock()), asyncio.Future()
 
         async def ask(operation) -> None:
             if operation[1] == "actors.remove":

@@ -1,0 +1,68 @@
+"""Builds the parts of an island's status that the coordinator and an acting deputy both know."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
+from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.wire.events import to_rows
+from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
+from paxos_ray.wire.requests import ReportStatus
+
+EVENTS_IN_STATUS = 8
+
+
+def progress_of(router: Router, membership: Membership, news: int) -> Progress:
+    """Return the island's progress as of change number `news`."""
+    return Progress(
+        republic=router.republic,
+        settings=router.settings,
+        target=membership.target,
+        shaped=membership.shaped,
+        government=router.government,
+        living=tuple(member.id for member in router.members.values() if member.able),
+        underway=tuple(membership.describe()),
+        news=news,
+        founder_error=membership.joining.founder_error,
+        copied_bytes=membership.joining.copied_bytes,
+    )
+
+
+async def survey(
+    router: Router, membership: Membership, hosts: HostSupervisor, digest: bool, limit_s: float
+) -> IslandReport:
+    """Ask the citizens for their reports, and combine them. See `Coordinator.survey`."""
+    started = [m for m in router.members.values() if m.able and m.introduction is not None]
+    reports = await asyncio.gather(*(report_of(router, m, digest, limit_s) for m in started))
+    return IslandReport(
+        pid=os.getpid(),
+        node=membership.nodes.here,
+        progress=progress_of(router, membership, router.changed.count),
+        leader_history=tuple(router.leader_history),
+        calls=router.queue.calls,
+        weight=router.queue.weight,
+        refused=router.queue.refused,
+        citizen_reports=tuple(report for report in reports if report is not None),
+        nodes=tuple(node.brief() for node in membership.nodes.all),
+        events=to_rows(router.events.known.events[-EVENTS_IN_STATUS:]),
+        writes_held=router.queue.pause_reason,
+        stalled_s=router.queue.stalled_s,
+        lost_environments=hosts.environments.lost.copy(),
+        host_activity=hosts.activity.copy(),
+        silent_hosts=hosts.silent_hosts(),
+        starting_groups=hosts.starting_groups(),
+        unusable_files=router.failure_handler.unusable_files.copy(),
+        blocked_steps=hosts.shortages.blocked.copy(),
+    )
+
+
+async def report_of(
+    router: Router, member: Member, digest: bool, limit_s: float
+) -> CitizenReport | None:
+    """Return a citizen's report, or None if it does not respond within `limit_s` seconds."""
+    call = member.citizen.request(ReportStatus(with_digest=digest))
+    return await router.citizens.attempt(member, call, limit_s)

@@ -1,0 +1,80 @@
+"""Queries to the coordinator, which its deputy answers while the coordinator is lost."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.failover import Failover
+from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded
+from paxos_ray.wire.requests import REQUEST, AskDeputy, Request
+
+ASK_DEPUTY_AFTER_S = 0.75
+"""How long the coordinator has to respond alone. This exceeds its long poll for progress."""
+
+_TURN_S = 0.25  # after that, the caller waits for each relay in turn
+_DEPUTY_TIMEOUT_S = 2.0  # if the call to the coordinator has already failed
+
+_ResultOf = Callable[[Any, float], Any]
+
+
+class Query:
+    """An in-flight query. See `Link.query`.
+
+    The deputy responds with None unless it has itself found that the coordinator is lost. A client
+    that merely has a bad connection to the coordinator therefore keeps waiting for it.
+    """
+
+    def __init__(self, failover: Failover, query: str | Request[Any], *arguments: Any) -> None:
+        self._failover = failover
+        self._deputy_call: Any = None
+        coordinator = failover.coordinator
+        if isinstance(query, str):
+            self._call = getattr(coordinator, query).remote(*arguments)
+            self._for_deputy = AskDeputy(method=query, arguments=arguments)
+        else:
+            self._call = coordinator.request(query)
+            self._for_deputy = AskDeputy(method=REQUEST, arguments=tuple(query.plain()))
+
+    def get(self, timeout: float | None = None) -> Any:
+        """See `PendingCall.get`."""
+        return self._result(lambda call, limit_s: call.get(limit_s), Deadline(timeout))
+
+    def wait(self, timeout_s: float | None = None) -> Any:
+        """See `PendingCall.wait`."""
+        return self._result(lambda call, limit_s: call.wait(limit_s), Deadline(timeout_s))
+
+    def _result(self, result_of: _ResultOf, deadline: Deadline) -> Any:
+        has_failed_over = self._failover.relay is not self._failover.coordinator
+        wait_s = 0.0 if has_failed_over else ASK_DEPUTY_AFTER_S
+        while True:
+            try:
+                return result_of(self._call, deadline.left_s(at_most=wait_s))
+            except ProcessEnded:
+                raise
+            except (NoAnswer, ProcessLost) as error:
+                is_pending = isinstance(error, NoAnswer)
+                limit_s = deadline.left_s(at_most=_TURN_S if is_pending else _DEPUTY_TIMEOUT_S)
+                if (answer := self._ask_deputy(result_of, limit_s)) is not None:
+                    return answer
+                if deadline.expired or not is_pending:
+                    raise
+            wait_s = _TURN_S
+
+    def _ask_deputy(self, result_of: _ResultOf, limit_s: float) -> Any:
+        """Return the deputy's answer, or None if it has none within `limit_s` seconds."""
+        deputy, answer = self._failover.deputy, None
+        if deputy is None:
+            self._failover.look_for_deputy()
+            return None
+        self._deputy_call = self._deputy_call or deputy.request(self._for_deputy)
+        try:
+            answer = result_of(self._deputy_call, limit_s)
+        except NoAnswer:
+            return None
+        except (CallFailed, NotAdmitted, UpgradeNeeded):
+            pass  # only the coordinator's errors count
+        self._deputy_call = None
+        return answer
