@@ -1,6 +1,6 @@
-"""Starts a new island's citizens concurrently with its coordinator.
+"""Starts a new island's citizens and deputy concurrently with its coordinator.
 
-This is only an optimization. The coordinator adopts these citizens when it founds the island, and
+This is only an optimization. The coordinator adopts these actors when it founds the island, and
 launches any that are missing. See `coordinator.membership.early_citizens`.
 """
 
@@ -15,6 +15,7 @@ import ray
 from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.deputy import appoint
 from paxos_ray.coordinator.membership import nodes, placement
 from paxos_ray.coordinator.membership.early_citizens import early_ids
 from paxos_ray.coordinator.membership.joining import FOUNDER
@@ -44,6 +45,7 @@ class EarlyLaunch:
         self._target = target
         self._credentials = credentials
         self._members: list[Member] = []
+        self._deputy: Any = None
         self._founder_started: Future[Any] = Future()
 
     def start(self, coordinator: str) -> None:
@@ -52,16 +54,31 @@ class EarlyLaunch:
         `coordinator` is the coordinator's actor ID.
         """
         homes = self._citizen_nodes()
-        if not homes:
-            return
+        if homes:
+            self._start_citizens(coordinator, homes)
+            self._start_deputy(homes)
+
+    def _start_citizens(self, coordinator: str, homes: list[str]) -> None:
         ids = early_ids(coordinator, len(homes))
         # The founder leads, and the first node is the one that was chosen for the coordinator.
-        homes.append(homes.pop(0))
+        homes = [*homes[1:], homes[0]]
         # The coordinator retries and reports errors.
         with contextlib.suppress(RayError, ValueError):
             for id, node in zip(ids, homes, strict=True):
                 self._members.append(self._launch(id, node))
             self._founder_started = self._members[-1].citizen.introduce.remote(None).future()
+
+    def _start_deputy(self, homes: list[str]) -> None:
+        """Start the deputy if there is a node for it besides the coordinator's, which is first."""
+        settings = self._settings
+        needs = placement.Needs(settings.num_cpus, settings.label_selector)
+        eligible = needs.eligible(placement.order(nodes.living_nodes(), self._name))
+        suitable = placement.for_deputy(eligible, homes, homes[0])
+        node = placement.choose(eligible, homes, among=suitable)
+        if node not in (None, homes[0]):
+            arguments = self._name, self._republic, settings, node, self._credentials
+            with contextlib.suppress(RayError, ValueError):
+                self._deputy = appoint(*arguments)
 
     def founder_error(self) -> str:
         """Return why the founder failed to start, or "" if it has not failed.
@@ -76,9 +93,9 @@ class EarlyLaunch:
 
         Until they respond or have a coordinator, nothing else can tell which island they belong to.
         """
-        for member in self._members:
+        for actor in filter(None, (self._deputy, *(member.handle for member in self._members))):
             with contextlib.suppress(IslandError, RayError, ValueError):  # Ray may be shut down
-                call_ray(ray.kill, member.handle)
+                call_ray(ray.kill, actor)
 
     def _citizen_nodes(self) -> list[str]:
         """Return each citizen's node, or an empty list to let the coordinator launch them."""
