@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from math import inf
@@ -26,6 +26,7 @@ from paxos_ray import system
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.workflows.processes import Process
+from paxos_ray.hosting.stranded_steps import StartWatch, StrandedSteps
 from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import placement_groups, ray_shutdown
@@ -142,13 +143,14 @@ async def _watch_node(node: str, actor: Any, drain: Callable[[float, bool], None
         await asyncio.sleep(_DRAIN_POLL_S)
 
 
-def _has_room_for(request: ActorRecord) -> bool:
-    """Return whether a non-draining node could start such an actor now."""
+def _has_room_for(request: ActorRecord, without: Collection[str] = ()) -> bool:
+    """Return whether a node that is neither draining nor in `without` could start such an actor."""
     labels = {node["NodeID"]: node["Labels"] for node in ray.nodes()}
     return any(
         selects(tuple(request.labels.items()), labels.get(node, {}))
         and all(free.get(name, 0) >= amount for name, amount in request.resources.items())
         for node, free in resource_usage().free.items()
+        if node not in without
     )
 
 
@@ -170,6 +172,7 @@ class RayStepProcesses:
         self.credentials = credentials
         self.cpus = cpus
         self.runtime_env = with_exact_values(variables or {})
+        self.stranded = StrandedSteps(_has_room_for)
 
     @property
     def prefix(self) -> str:
@@ -199,6 +202,8 @@ class _RayProcess:
         self._waiting: asyncio.Future[str] | None = None
         self._submission: Deadline | None = None
         self._record: ActorRecord | None = None
+        self._start_watch: StartWatch | None = None
+        self._end = ""  # why this object killed the process
 
     async def start(self, options: Mapping[str, Any], job: StepJob) -> None:
         processes = self._processes
@@ -222,6 +227,9 @@ class _RayProcess:
             # Ray's actor record omits the strategy, but `_has_room_for` needs it.
             pinned = dict(checked_selector({NODE_ID: strategy.node_id}))
             options["label_selector"] = pinned | (options.get("label_selector") or {})
+        self._start_watch = processes.stranded.watch(job.name.tag)
+        if avoiding := self._start_watch.selector():
+            options["label_selector"] = avoiding | (options.get("label_selector") or {})
         arguments = processes.island, processes.credentials, job
         try:
             own = options.get("runtime_env") or {}
@@ -242,6 +250,9 @@ class _RayProcess:
             return "Ray does not have its process any more"
         if await self._was_never_submitted():
             await in_thread(call_ray, ray.kill, self._actor)
+        if self._start_watch is not None and await self._start_watch.is_stranded(self._actor):
+            self._end = "Ray tried to start it on a node that does not respond"
+            await in_thread(call_ray, ray.kill, self._actor)
         if self._waiting is None:
             call = await in_thread(untraced, lambda: self._actor.wait.remote())
             self._waiting = asyncio.ensure_future(_exit_reason(call))
@@ -258,7 +269,7 @@ class _RayProcess:
         if reason:
             await in_thread(await_exit, [self._actor])
             self._actor = None
-        return reason
+        return reason and (self._end or reason)
 
     async def kill(self) -> None:
         if await self.exists():
