@@ -483,7 +483,7 @@ def size(
 
 @app.command()
 def failover(
-    json: Json = None, faults: int = 10, only: str = "", busy: int = 0, age_s: float = 2.0
+    json: Json = None, faults: int = 10, only: str = "", busy: int = 0, age_s: float = 0.0
 ) -> None:
     """Measure the pause after losing the leader or its node, in network namespaces.
 
@@ -498,6 +498,22 @@ def failover(
         raise typer.BadParameter(f"choose from {', '.join(KINDS)}", param_hint="--only")
     console = Console(file=sys.stdout)
     _finish(measure(console, kinds, faults, busy, age_s), console, json)
+
+
+@app.command()
+def node_loss(json: Json = None, faults: int = 3, only: str = "") -> None:
+    """Measure how long counters, actors and runs wait when one of three nodes is cut off.
+
+    `--only` takes a comma-separated list of what the node runs: coordinator (and one of two hosts),
+    other (the other host), only_host, and step_and_singleton. Needs root.
+    """
+    from benchmarks.node_loss import KINDS, measure
+
+    kinds = only.split(",") if only else list(KINDS)
+    if not set(kinds) <= set(KINDS):
+        raise typer.BadParameter(f"choose from {', '.join(KINDS)}", param_hint="--only")
+    console = Console(file=sys.stdout)
+    _finish(measure(console, kinds, faults), console, json)
 
 
 @app.command()

@@ -221,6 +221,10 @@ TARGETS = {
         Target("failover.frozen_ms", "leader's process frozen, the same", "ms", 250, True),
         Target("failover.cut_ms", "node of leader and coordinator cut off", "ms", 250, True),
         Target("failover.cut_new_ms", "the same, just after a launch", "ms", 250, True),
+        Target("node_loss.coordinator.actors_s", "coordinator's node cut → actors", "s", 5, True),
+        Target("node_loss.coordinator.workflows_s", "the same → runs", "s", 5, True),
+        Target("node_loss.other.actors_s", "another host's node cut → actors", "s", 5, True),
+        Target("node_loss.other.workflows_s", "the same → runs", "s", 5, True),
     )
 }
 

@@ -35,7 +35,7 @@ PARTS = {
     "alone": ["island/test_stored.py::test_a_very_large_write_succeeds"],
     # The default gate's upgrade and partition tests.
     "live": [
-        "cluster/test_healing.py::test_the_leader_is_cut_off_with_a_client",
+        "cluster/test_node_loss.py::test_the_only_host_is_replaced_through_its_starter",
         "released/test_pipelines.py::test_runs_go_on_through_a_live_upgrade",
     ],
     "libraries": [

@@ -1,0 +1,163 @@
+"""A load of counters, durable actors and workflows that checks every result and times every call.
+
+These functions run in a client on one of the machines, through `Client.call`.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+import uuid
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any
+
+import ray
+
+import paxos_ray
+from paxos_ray.machines.actors.schema.keys import SLOTS, encode_key, slot_of
+from paxos_ray.transport.ray_calls import actors_of
+from paxos_ray.transport.ray_internals import actor_id
+from tests.support.soon import until
+
+GROUP = "accounts"
+SLOT_STRIDE = 23
+"""The distance between the slots of the actors that are called, so that every host has some."""
+
+TIMEOUT_S = 180.0
+"""Long enough to outlast Ray's health checks, so that a benchmark can measure such a wait."""
+
+_PAUSE_S = 0.1
+
+
+def one() -> int:
+    return 1
+
+
+class Account:
+    def __init__(self) -> None:
+        self.total = 0
+
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+    @paxos_ray.workflow
+    async def deposit(self) -> int:
+        self.total += await paxos_ray.step(one)
+        return self.total
+
+
+class _Caller:
+    """Repeats a call that must return 1, 2, 3 and so on, so that none is lost or repeated."""
+
+    def __init__(self, kind: str, call: Callable[[], int]) -> None:
+        self.kind = kind
+        self.times: list[tuple[float, float]] = []  # each call's start and end
+        self._call = call
+
+    def run(self, stop: threading.Event) -> None:
+        while not stop.wait(_PAUSE_S):
+            began = time.monotonic()
+            result = self._call()
+            assert result == len(self.times) + 1, (self.kind, result, len(self.times))
+            self.times.append((began, time.monotonic()))
+
+
+def _key_in(slot: int) -> str:
+    """Return an unused key that belongs to this slot."""
+    keys = iter(lambda: uuid.uuid4().hex, None)
+    return next(key for key in keys if slot_of(encode_key(key)) == slot)
+
+
+class _Traffic:
+    def __init__(self, name: str) -> None:
+        island = paxos_ray.attach(name)
+        accounts = island.actors(GROUP)
+
+        def deposit(key: str) -> Any:
+            return accounts[key].deposit.start().result(TIMEOUT_S)
+
+        increment = partial(island.counter(uuid.uuid4().hex).increment, 1, timeout_s=TIMEOUT_S)
+        self.callers = [_Caller("counters", increment)]
+        for slot in range(0, SLOTS, SLOT_STRIDE):
+            add = partial(accounts[_key_in(slot)].add, timeout_s=TIMEOUT_S)
+            self.callers.append(_Caller("actors", add))
+            self.callers.append(_Caller("workflows", partial(deposit, _key_in(slot))))
+        self.stop = threading.Event()
+        pool = ThreadPoolExecutor(len(self.callers))
+        self.threads = [pool.submit(caller.run, self.stop) for caller in self.callers]
+        pool.shutdown(wait=False)
+
+
+_running: dict[str, _Traffic] = {}
+
+
+def deploy(name: str, hosts: int, **options: Any) -> None:
+    """Deploy the actors that the load calls."""
+    paxos_ray.attach(name).actors(GROUP, Account, hosts=hosts, progress=False, **options)
+
+
+def begin(name: str) -> None:
+    """Start the load, and wait until every caller has a result."""
+    _running[name] = _Traffic(name)
+    pauses_s(name, time.monotonic())
+
+
+def pauses_s(name: str, since: float) -> dict[str, float]:
+    """Wait until every caller has completed a call that began after the monotonic time `since`.
+
+    Returns the longest wait since then for each kind of call.
+    """
+    traffic, deadline = _running[name], time.monotonic() + TIMEOUT_S
+    while not all(caller.times and caller.times[-1][0] > since for caller in traffic.callers):
+        assert time.monotonic() < deadline, "the load did not resume"
+        for thread in traffic.threads:
+            if thread.done():
+                thread.result()
+        time.sleep(_PAUSE_S)
+    pauses: dict[str, float] = {}
+    for caller in traffic.callers:
+        longest_s = max(end - max(start, since) for start, end in caller.times.copy())
+        pauses[caller.kind] = max(longest_s, pauses.get(caller.kind, 0.0))
+    return pauses
+
+
+def end(name: str) -> None:
+    """Stop the load, and raise the error of any caller."""
+    traffic = _running.pop(name)
+    traffic.stop.set()
+    for thread in traffic.threads:
+        thread.result()
+
+
+def hosts(name: str) -> dict[str, int]:
+    """Wait until all hosts are serving, and return each host's machine."""
+    accounts = paxos_ray.attach(name).actors(GROUP)
+    status = until(lambda: (seen := accounts.status()).settled and seen)
+    return {host.id: machine_of_node(host.node_id) for host in status.hosts}
+
+
+def machine_of_actor(name: str, prefix: str) -> int:
+    """Wait until the island's only actor with this name prefix runs, and return its machine."""
+
+    def running() -> list[str]:
+        ids = map(actor_id, actors_of(name, prefix).values())
+        records = map(ray._private.state.actors, ids)
+        return [each["Address"]["NodeID"] for each in records if each["State"] == "ALIVE"]
+
+    (node,) = until(running)
+    return machine_of_node(node)
+
+
+def machine_of_node(node: str) -> int:
+    """Return the machine of the node with this ID."""
+    (record,) = [each for each in ray.nodes() if each["NodeID"] == node]
+    return int(record["NodeManagerAddress"].split(".")[2]) - 1
+
+
+def node_ids() -> dict[int, str]:
+    """Return the ID of each machine's live node."""
+    ids = [record["NodeID"] for record in ray.nodes() if record["Alive"]]
+    return {machine_of_node(id): id for id in ids}
