@@ -15,11 +15,13 @@ import sys
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema import rows
+from paxos_ray.machines.actors.schema.cron_rows import pack_times
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.holders import STEP, tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import PermitRow
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
+from paxos_ray.machines.actors.schema.request_rows import OpenRequest, request_id_for
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, CANCEL, DEAD, HANDLED, IDLE, USED
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
@@ -58,7 +60,7 @@ from tests.machines.shop import Shop
 from tests.released import store_outcomes
 from tests.released.installed import NEWEST, unpacked
 
-LEVELS = 17, 18, 19, 19, 19, 19
+LEVELS = 18, 19, 20, 20, 20, 20
 """The level at which each log begins. Halfway through, it is raised to the highest."""
 ACTIONS = 400
 IDLE_MS = 3_000
@@ -353,14 +355,69 @@ class Player:
         group.change("stop_admission", "", False)
 
     def play_erasure(self) -> None:
-        """Erase an actor, and replace its host, whose commits the store would now reject."""
-        if self.level < Feature.ERASURE or self.chance.random() > 0.3:
-            return
-        run = self.run()
+        if self.level >= Feature.ERASURE and self.chance.random() < 0.3:
+            self.erase(self.run())
+
+    def erase(self, run: Run) -> None:
+        """Erase a run's actor, and replace its host, whose commits the store would now reject."""
         cursor = tuple(ErasureCursor())
         while cursor is not None:
             _, cursor = ErasureProgress._make(run.group.change("erase", run.key, cursor))
         run.group.replace_host(IDLE_MS)
+
+    def play_erased_step(self) -> None:
+        """Erase an actor whose detached step is running, and let the step confirm that."""
+        run = self.run(RUNNING, WAITING)
+        if self.level < Feature.ERASED_WORK or run.state not in BEGUN or self.chance.random() > 0.3:
+            return
+        name = *run.name, "y", 1
+        run.to(RUNNING, orders=((ASK, *name[2:], self.payload(), "y:digest:0", "", 7),))
+        run.group.change("claim_attempt", name, "p", "node", 1)
+        self.erase(run)
+        run.group.change("confirm_erasure", name)
+
+    def play_joined_start(self) -> None:
+        if self.level < Feature.JOINED_STARTS:
+            return
+        run = self.run(*self.any(BEGUN, STATES))
+        other = self.run(*BEGUN)
+        start = run.key, str(self.chance.randrange(20)), "work", b"", self.any(b"", b"digest")
+        holder = self.any("", other.holder)
+        parent = self.any(None, other.as_parent)
+        run.group.call(
+            Store.start_run, *start, self.flag(), holder=holder, parent=parent, joins=True
+        )
+
+    def play_request(self) -> None:
+        """Send a request, and perhaps reply to it or to an earlier one with the same key."""
+        if self.level < Feature.REPLIES:
+            return
+        run = self.run(*self.any(BEGUN, BEGUN, STATES))
+        key = f"request {self.any(*'kl')} to {run.name}"
+        digest = self.any(b"digest", b"digest", b"other")
+        request = OpenRequest(request_id_for(key, self.any(*"mmn")), key, 99, digest)
+        asking = change_of(run.group.name, Store.ask_run, *run.name, tuple(request), b"ask", None)
+        self.shop.send(with_key(asking, key, request.ttl_ms, digest))
+        if run.state in BEGUN and self.flag():
+            state = self.any(WAITING, WAITING, COMPLETED, FAILED)
+            run.to(state, entries=(self.payload(),), replies=((request.id, self.payload()),))
+
+    def play_schedule(self) -> None:
+        """Set a schedule, or tell the store its next time, its skipped times or its policy."""
+        if self.level < Feature.MISSED_SCHEDULES:
+            return
+        group = self.run().group
+        next_ms = group.now_ms + self.any(1, 99, 600_000)
+        orders = self.any(
+            [(AT, next_ms, 0, "nightly", "plain", b""), (rows.CRON, next_ms, 0, "", "", b"cron")],
+            [(rows.NEXT, next_ms, self.any(0, group.now_ms), "", "", b"")],
+            [(rows.SKIPPED, 0, 0, "", "", pack_times([group.now_ms - 99, group.now_ms]))],
+            [(rows.CATCH_UP, 0, 0, "", "", b"cron that catches up")],
+        )
+        group.commit("sclock", timers=[("sclock", 8, *order) for order in orders])
+        group.wait(self.any(1, 101))
+        if self.flag():
+            group.take_mail("sclock")
 
     def play_keyed_signal(self) -> None:
         run = self.run(*self.any(BEGUN, STATES))
@@ -379,7 +436,8 @@ class Player:
 
     def play_wall_clock(self) -> None:
         if self.chance.random() < 0.3:
-            self.shop.log.append(encode_clock(WALL_MS + self.any(0, 30_000, 90_000), bytes(16)))
+            offset_ms = self.any(0, 30_000, 90_000, 900_000)
+            self.shop.log.append(encode_clock(WALL_MS + offset_ms, bytes(16)))
 
     def play_source(self) -> None:
         run = self.run(*BEGUN)

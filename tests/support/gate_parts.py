@@ -48,6 +48,7 @@ PARTS = {
         "chaos",
         "cli/commands/test_chaos.py",
         "cluster",
+        "released/test_auctions.py::test_the_island_resumes_on_ray",
         "released/test_backup.py",
         "released/test_change_to_source.py",
         "released/test_durable_upgrade.py",
