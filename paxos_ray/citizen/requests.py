@@ -6,11 +6,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Any
 
 from paxos_ray.citizen.citizen import Citizen
-from paxos_ray.storage.page_source import PagePart, PageRequest
+from paxos_ray.storage.page_source import PageRequest
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.wire import requests
 from paxos_ray.wire.requests import Handler, RowsAnswer
@@ -32,6 +31,10 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
             return RowsAnswer(part=found.plain())
         return RowsAnswer(snapshot=tuple(found))
 
+    def read_pages(request: requests.ReadPages) -> tuple[Any, ...] | None:
+        part = snapshots.read_pages(PageRequest(request.ticket, request.digests))
+        return None if part is None else tuple(part)
+
     def write_erasure(request: requests.WriteErasure) -> tuple[Any, ...] | None:
         unwritten = snapshots.write_erasure(request.awaited)
         return None if unwritten is None else tuple(unwritten)
@@ -50,7 +53,7 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
             lambda request: snapshots.sender.fetch_streamed(request.key, request.first)
         ),
         requests.ReadRows.handler(read_rows),
-        pages_handler(snapshots.read_pages),
+        requests.ReadPages.handler(read_pages),
         requests.WriteErasure.handler(write_erasure),
     ]
 
@@ -59,13 +62,3 @@ def _probe_process(request: requests.ProbeProcess) -> bool:
     from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers  # imports Ray
 
     return asyncio.run(process_answers(request.address, PROCESS_TIMEOUT_S))
-
-
-def pages_handler(read: Callable[[PageRequest], PagePart | None]) -> Handler:
-    """Return a `ReadPages` handler that gets its pages from `read`."""
-
-    def read_pages(request: requests.ReadPages) -> tuple[Any, ...] | None:
-        part = read(PageRequest(request.ticket, request.digests))
-        return None if part is None else tuple(part)
-
-    return requests.ReadPages.handler(read_pages)

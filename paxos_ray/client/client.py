@@ -44,8 +44,7 @@ from paxos_ray.machines import FIRST, Operation, encode_close
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
-from paxos_ray.machines.level import OLDEST_SERVED, Feature
-from paxos_ray.machines.operations import kind_in_name, without_key
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import spawn
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
@@ -221,8 +220,6 @@ class Client:
             operation = allowed
         response.may_repeat = repeater_for(operation)
         trace(self.island, operation, response)
-        if self.level < Feature.NAMED_FIELDS:
-            operation = self._in_old_form(operation)
         if self.on_send is not None:
             self.on_send(None)
         if self._closed is not None:
@@ -234,16 +231,6 @@ class Client:
             self._calls.waiting.append((operation, response))
             self._wake()
         return response
-
-    def _in_old_form(self, operation: Operation) -> Operation:
-        """Convert a write for an island below `Feature.NAMED_FIELDS`. See `old_forms`."""
-        _, method, _ = without_key(operation)
-        # A method name that is not a string fails later, during encoding.
-        if kind_in_name(str(method)) != "actors":  # other clients do not need to import the store
-            return operation
-        from paxos_ray.machines.actors.methods.old_forms import for_level
-
-        return for_level(operation, self.level)
 
     def _queue_write(self, operation: Operation, response: Response[Any]) -> None:
         self._calls.waiting.append((operation, response))
@@ -316,8 +303,6 @@ class Client:
         if is_query:
             self._queue_query(operation, response, "linearizable")
         else:
-            if self.level < Feature.NAMED_FIELDS:
-                operation = self._in_old_form(operation)
             self._calls.waiting.append((operation, response))
             self._wake.from_loop()
         return True

@@ -11,7 +11,6 @@ from functools import partial
 from sys import maxsize
 from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
@@ -53,7 +52,6 @@ from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.actors.schema.step_rows import ERASED, AttemptRecord
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import CircularCall, InvalidClass, WrongRunState, island_held
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
@@ -264,7 +262,6 @@ class Actors(Messages, Generic[T]):
 
         Raises:
             TimedOut: The erasure did not finish in time. Call `erase` again.
-            UpgradeNeeded: The island's feature level does not support erasure.
             CircularCall: The caller is one of the actor's own methods or steps.
 
         #### Repeated calls
@@ -287,7 +284,6 @@ class Actors(Messages, Generic[T]):
         encoded = encode_key(key)
         deadline = Deadline(limit_of(timeout_s))
         self._refuse_own_erasure(ActorName(self.name, encoded))
-        feature_level.require(self._client, Feature.ERASURE, deadline.timeout_s())
         found = self._read(query_of(self.name, Store.inspect, encoded), TIMEOUT_S)
         has_work = bool(found["messages"] or found["run"])
         has_existed = found["state"] is not None or has_work

@@ -25,7 +25,6 @@ from paxos_ray.machines import (
     encode_raise,
 )
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
-from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, plain
@@ -101,8 +100,7 @@ def _ending_groups(is_orderly: bool, replica: Replica) -> list[Operation]:
         operations += [change_of(name, Store.remove, id, None) for id in joined]
         gone = (*joined, *group.get("departed", ()))
         operations += [change_of(name, Store.free_permits, id) for id in gone]
-    # These operations bypass the client.
-    return [for_level(each, replica.level) for each in operations]
+    return operations
 
 
 def _ending_detached_steps(name: str, store: ActorStore, is_orderly: bool) -> Iterator[Operation]:

@@ -25,7 +25,7 @@ from paxos_ray.transport.rpc import serve_async, signed_methods
 from paxos_ray.wire.environments import without_values
 from paxos_ray.wire.errors import IslandShutDown
 from paxos_ray.wire.reports import LineAddress, RayAddress
-from paxos_ray.wire.requests import HOST_ENTRY, Handlers
+from paxos_ray.wire.requests import Handlers
 from paxos_ray.wire.settings import Settings
 from paxos_ray.wire.signing import Credentials
 
@@ -89,15 +89,12 @@ class Host:
         """Return the introduction once the host has loaded its class or failed to."""
         return self._introduction
 
-    async def ping(self, delay_s: float, *further: Any) -> Any:
+    async def ping(self, delay_s: float) -> Any:
         """Return `HostService.activity` after a delay.
 
-        If the host dies during the delay, the caller finds out immediately. Only older releases
-        pass `further` arguments.
+        If the host dies during the delay, the caller finds out immediately.
         """
         await asyncio.sleep(delay_s)
-        if further:
-            return await serve_async(self._requests, "ping", (delay_s, *further))
         return self._service.activity()
 
     async def exchange(self, request: bytes) -> bytes:
@@ -113,7 +110,7 @@ class Host:
 
     async def waits_for(self, *arguments: Any) -> Any:
         """Serve a request. See `wire.requests`."""
-        return await serve_async(self._requests, HOST_ENTRY, arguments)
+        return await serve_async(self._requests, arguments)
 
     async def note_waits(self, name: Any, targets: list[Any]) -> bool:
         """See `HostService.note_waits`."""

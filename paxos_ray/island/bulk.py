@@ -36,7 +36,6 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter, stage_of
 from paxos_ray.machines.errors import UnknownMethod, UnknownRun, WrongRunState
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
@@ -155,9 +154,6 @@ class Bulk:
         self._actors = actors
         self._timeout_s = timeout_s
         self._client = actors._client  # noqa: SLF001 - a companion to the handle
-        has_level = Blocking(self._client).has_level(Feature.DEPENDENT_RUNS, timeout_s)
-        self.knows_dependencies = finish(has_level)
-        """Whether the island is new enough to skip runs that others depend on."""
 
     def find(self, wanted: RunFilter) -> list[Listed]:
         """Return all matching runs, newest first. Raises `TimedOut`."""

@@ -24,7 +24,7 @@ FIRST: Final = 1
 LEVEL: Final = 21
 """The highest level that this release supports."""
 
-OLDEST_SERVED: Final = 18
+OLDEST_SERVED: Final = 19
 """The level of the oldest release that can run alongside this one.
 
 Callers can assume all features up to this level, because a client never uses an island below it. An

@@ -5,10 +5,10 @@ second or when a hundred have accumulated. A fast copy therefore keeps hundreds 
 though its reader holds only two parts, and the pages that the two processes touch count toward
 their memory usage.
 
-To avoid this, parts are sent over a line. If there is none, as with a 0.14 donor, they go through
-Ray at a limited rate. A request whose line breaks or goes silent is retried through Ray, so a bad
-line never fails a copy. Unlike other lines, this one is not monitored with echoes: a page copy
-restarts when a response is lost, so it is better to wait for a donor that has paused.
+To avoid this, parts are sent over a line. If there is none, they go through Ray at a limited rate.
+A request whose line breaks or goes silent is retried through Ray, so a bad line never fails a copy.
+Unlike other lines, this one is not monitored with echoes: a page copy restarts when a response is
+lost, so it is better to wait for a donor that has paused.
 """
 
 from __future__ import annotations
@@ -90,14 +90,12 @@ class PartCalls:
         if address is not None:
             connecting = asyncio.run_coroutine_threadsafe(try_connect(address), shared_loop())
             line = ray_shutdown.wait(connecting, None)
-        if line is not None and READ_PART in line.methods:
-            self._line = line
-            self._lines_left -= 1
-            weakref.finalize(self, _close, line).atexit = False
+        if line is None:
+            self._lines_left = 0
             return
-        self._lines_left = 0
-        if line is not None:
-            _close(line)
+        self._line = line
+        self._lines_left -= 1
+        weakref.finalize(self, _close, line).atexit = False
 
 
 class _AnswerByLine(Generic[A]):

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from types import SimpleNamespace
@@ -30,7 +30,6 @@ from paxos_ray.transport import ray_client, ray_shutdown
 from paxos_ray.transport.line_rpc import Done, call_by_line
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.rpc import ANSWER, credentials_for, pack, pack_request, translate_error
-from paxos_ray.wire import legacy_requests
 from paxos_ray.wire.codec import unseal, version_of
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.fields import BASELINE_VERSION
@@ -59,8 +58,6 @@ class Peer:
         """The highest message version that both sides are known to support."""
         self.line: Line | None = None
         """The open line, if any. See `keep_line`."""
-        self.lacks_requests = False
-        """Whether the actor responded like a release that does not support requests."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
@@ -235,99 +232,39 @@ class UnsignedCall(PendingCall):
         return signed
 
 
-class _CallForReferences(PendingCall):
-    """A call to an entry method, whose response is sealed only if the actor ignored the request."""
-
-    __slots__ = ()
-
-    @override
-    def read(self, signed: object) -> Any:
-        return super().read(signed) if isinstance(signed, bytes) else signed
-
-
 class PendingRequest(Generic[A]):
     """An in-flight request, which can be awaited or waited for like a `PendingCall`.
 
     Waiting also raises `UpgradeNeeded` if the actor does not recognize the request.
-
-    The first request to an actor from an older release takes two calls, each with the full timeout.
-    The waiting caller makes the second one. See `wire.legacy_requests`.
     """
 
     def __init__(self, peer: Peer, request: Request[A]) -> None:
-        self._peer = peer
         self._request = request
-        self._old_call = legacy_requests.old_call(request) if peer.lacks_requests else None
-        self._call = self._send()
+        signed = pack_request(peer.credentials, request, peer.version)
+        reference = call_ray(getattr(peer, request.entry).unsigned, signed)
+        call_type = UnsignedCall if request.has_references else PendingCall
+        self._call = call_type(reference, peer, request.entry)
 
     def __await__(self) -> Generator[Any, None, A]:
-        with self._forgetting_release_on_error():
-            result = yield from self._call.__await__()
-            if self._send_again_if_ignored(result):
-                result = yield from self._call.__await__()
-        return self._answer_in(result)
+        return self._answer_in((yield from self._call.__await__()))
 
     def get(self, timeout: float | None = None) -> A:
         """See `PendingCall.get`."""
-        return self._wait(lambda call: call.get(timeout))
+        return self._answer_in(self._call.get(timeout))
 
     def wait(self, timeout_s: float | None = None) -> A:
         """See `PendingCall.wait`."""
-        return self._wait(lambda call: call.wait(timeout_s))
+        return self._answer_in(self._call.wait(timeout_s))
 
     def ignore(self) -> None:
         """Discard the response, so that Ray does not log an error that is never retrieved."""
         self._call.future().add_done_callback(lambda outcome: outcome.exception())
 
-    def _wait(self, result_of: Callable[[PendingCall], Any]) -> A:
-        with self._forgetting_release_on_error():
-            result = result_of(self._call)
-            if self._send_again_if_ignored(result):
-                result = result_of(self._call)
-        return self._answer_in(result)
-
-    def _send(self) -> PendingCall:
-        peer, request = self._peer, self._request
-        if self._old_call is None:
-            method = request.entry
-            signed = pack_request(peer.credentials, request, peer.version)
-            call_type = _CallForReferences if request.has_references else PendingCall
-        else:
-            method, arguments = self._old_call
-            signed = pack(peer.credentials, method, arguments, peer.version)
-            call_type = UnsignedCall if request.has_references else PendingCall
-        return call_type(call_ray(getattr(peer, method).unsigned, signed), peer, method)
-
-    def _send_again_if_ignored(self, result: Any) -> bool:
-        """Fall back to the legacy call if `result` shows that the actor ignored the request."""
-        if self._old_call is not None:
-            return False
-        self._peer.lacks_requests = not isinstance(result, dict)
-        if isinstance(result, dict):
-            return False
-        self._old_call = legacy_requests.old_call(self._request)
-        if self._old_call is None:
-            name, fields = self._request.plain()
-            raise unknown_request_error(f"{name}({', '.join(fields)})")
-        self._call = self._send()
-        return True
-
     def _answer_in(self, result: Any) -> A:
-        answer: A
-        if self._old_call is None:
-            answer = result[ANSWER]
-        else:
-            answer = legacy_requests.answer_from(self._request, result)
+        if not isinstance(result, dict):  # the actor is too old for requests, and ignored this one
+            raise unknown_request_error(type(self._request).__name__)
+        answer: A = result[ANSWER]
         return answer
-
-    @contextlib.contextmanager
-    def _forgetting_release_on_error(self) -> Iterator[None]:
-        """Detect the release again after a failure, which may be a restart with a newer one."""
-        try:
-            yield
-        except Exception:
-            self._peer.lacks_requests = False
-            raise
 
 
 async def forward_outcome(reference: Awaitable[Any], done: Done) -> None:

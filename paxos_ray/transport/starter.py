@@ -23,7 +23,7 @@ from paxos_ray.transport.ray_calls import as_remote, call_ray, names, normal_pri
 from paxos_ray.transport.rpc import serve_async, signed_methods
 from paxos_ray.wire.environments import Origin, layered
 from paxos_ray.wire.errors import IslandReplaced, IslandShutDown
-from paxos_ray.wire.requests import STARTER_ENTRY, Handlers, ReadOrigin
+from paxos_ray.wire.requests import Handlers, ReadOrigin
 from paxos_ray.wire.settings import STARTER
 from paxos_ray.wire.signing import Credentials
 
@@ -71,7 +71,7 @@ class Starter:
 
     async def origin(self, *arguments: Any) -> Any:
         """Serve a request. This is the actor's entry method. See `wire.requests`."""
-        return await serve_async(self._requests, STARTER_ENTRY, arguments)
+        return await serve_async(self._requests, arguments)
 
     async def create(
         self, cls: type, options: Mapping[str, Any], arguments: tuple[Any, ...]

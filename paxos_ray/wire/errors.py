@@ -284,11 +284,12 @@ class UpgradeNeeded(IslandError, RuntimeError):
 def older_citizens_error(island: str, ids: list[str]) -> UpgradeNeeded:
     """Build the error for citizens that are too old to run alongside this release."""
     return UpgradeNeeded(
-        f"island {island!r} has citizens of paxos_ray 0.13 or earlier ({', '.join(sorted(ids))}), "
-        "which cannot run beside this release. Either upgrade it through 0.14: install that on "
-        "every node, and run its `paxos-ray renew`. Or, if it is stored, run `paxos-ray shutdown` "
-        "and launch it with this release; if not, make a backup with the island's own release, "
-        "and restore that. The manual's page on upgrading has the steps"
+        f"island {island!r} has citizens of paxos_ray 0.14 or earlier ({', '.join(sorted(ids))}), "
+        "which cannot run alongside this release. To keep it running, upgrade it through 0.16: "
+        "install that release on every node and run its `paxos-ray renew`. If the island is older "
+        "than 0.14, do the same with 0.14 first. Alternatively, if the island is stored, run "
+        "`paxos-ray shutdown` and launch it with this release; if not, make a backup with the "
+        "island's own release and restore it. The manual's page on upgrading has the steps"
     )
 
 

@@ -214,7 +214,7 @@ class EventRequest(NamedTuple):
         keys: Return only events with one of these keys. None matches any key.
         size: The size limit in bytes. At least one entry's events are always returned in full.
         prefix: If set, `keys` is None and only events whose string keys start with this prefix are
-            needed. A citizen that predates this field sends all of the object's events.
+            needed.
     """
 
     since: Position

@@ -58,7 +58,7 @@ class Holdings(NamedTuple):
         register: The entries that it has accepted past its committed log.
         seen: The highest ballot or government number that it has seen.
         retirements: How many times it was asked to retire. It is retired if this is above 0.
-        in_pieces: Always true. Processes on 0.14 still read it.
+        in_pieces: Unused. It reserves its position in the message.
         altered: How its state differs from the acknowledged state because a call had a different
             outcome during log replay. Empty if no call did.
         restoring: Whether it is the first citizen of an unfinished restore or recovery.
@@ -129,9 +129,9 @@ class Introduction(NamedTuple):
         arrived: Whether it has been added to the island.
         level: The highest feature level that it supports.
         ray_address: The address to probe to check whether its process is alive.
-        in_pieces: Always true. Coordinators on 0.14 still read it.
+        in_pieces: Unused. It reserves its position in the message.
         line: Where it accepts lines.
-        hands_over: Always true. Coordinators on 0.14 still read it.
+        hands_over: Unused, like `in_pieces`.
         release: Its paxos_ray version.
         has_damage: See `EventList.has_damage`.
     """
@@ -282,7 +282,7 @@ class Sample(NamedTuple):
 class Progress:
     """An island's progress toward its target size.
 
-    Only `legacy_requests` uses `samples`, `events` and `environment`.
+    `samples`, `events` and `environment` are unused, and reserve their positions in the message.
 
     Attributes:
         shaped: Whether the island has reached its target size.

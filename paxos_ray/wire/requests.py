@@ -51,7 +51,7 @@ run concurrently on several threads.
 READ_PART: Final = "read_part"
 """The line method that serves `PART_REQUESTS` on a citizen. See `transport.part_calls`.
 
-Its arguments are the fields of a `PlainRequest`. Citizens on 0.14 do not have it.
+Its arguments are the fields of a `PlainRequest`.
 """
 
 PART_INTERVAL_S: Final = 0.05

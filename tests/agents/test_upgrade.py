@@ -1,5 +1,5 @@
-"""A stored island of release 0.14.0 is upgraded while an application from source is in use: with
-pinned runs of two versions, an approval that an agent waits for, and keys of HTTP requests."""
+"""A stored island of the oldest served release is upgraded while an application from source is in
+use: with pinned runs of two versions, an agent that awaits approval, and HTTP request keys."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ import pytest
 
 import paxos_ray
 from tests.agents.application import source
-from tests.released.installed import LIMIT_S, Packages, old_and_new
+from tests.released.installed import LIMIT_S, OLDEST_SERVED_RELEASE, Packages, old_and_new
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
-RELEASE = "0.14.0"
 PROGRAM = Path(__file__).with_name("desk_program.py")
 DESK = """
     from desk import prices
@@ -84,7 +83,7 @@ def test_an_application_goes_on_through_a_live_upgrade(tmp_path, provider):
     sent = []
     deploy = "str(group := island.actors('desks', Desk, source=True, hosts=1))"
     charged = "island.counter('charged').value()"
-    packages = Packages(tmp_path, RELEASE)
+    packages = Packages(tmp_path, OLDEST_SERVED_RELEASE)
     with old_and_new(packages) as (old, new):
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(PROGRAM)!r}))")
@@ -127,8 +126,8 @@ def test_an_application_goes_on_through_a_live_upgrade(tmp_path, provider):
         for actor, price, port in (("ann", 10, new_port), ("bob", 100, old_port)):
             assert request(port, f"/{actor}/runs/open/signals/more", 3, "last")[0] == 204
             assert result(port, actor) == [
-                [price, RELEASE],
-                [2 * price, RELEASE],
+                [price, OLDEST_SERVED_RELEASE],
+                [2 * price, OLDEST_SERVED_RELEASE],
                 [3 * price, paxos_ray.__version__],
             ]
         assert new.ask(charged) == 660

@@ -14,6 +14,7 @@ from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
+from tests.citizen.requesting import report_of
 from tests.support.soon import SOON_S, until
 
 DAY_MS = 86_400_000
@@ -75,7 +76,7 @@ class OnlyVoter:
         assert self.replica.is_in_file
 
     def digest(self):
-        found = self.endpoints.portray(True).digest
+        found = report_of(self.endpoints, with_digest=True).digest
         assert found is not None
         return found
 

@@ -25,6 +25,7 @@ from paxos_ray.wire.messages import EMBARK, WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.requests import ReadKeptLog
 from paxos_ray.wire.settings import Settings, TargetSize
+from tests.citizen.requesting import begin_snapshot, fetch_snapshot, report_of
 from tests.support.clocks import time_with
 from tests.support.soon import attempts, until
 
@@ -61,9 +62,11 @@ class Pair:
                 self.a.sent(OWNER, bundle.key, 0, {"b": reply})
                 if isinstance(unseal(reply), Received):
                     break
-        number = self.a.freeze()
+        number = begin_snapshot(self.a)
         self.b.restore(
-            OWNER, 0, until(lambda: isinstance(pieces := self.a.fetch(number), list) and pieces)
+            OWNER,
+            0,
+            until(lambda: isinstance(pieces := fetch_snapshot(self.a, number), list) and pieces),
         )
         until(lambda: self.b.testify(None).stateful)
         return unseal(request)
@@ -90,7 +93,7 @@ class Pair:
         self.b = CitizenEndpoints(self._identity._replace(returns=True), *self._options)
 
     def agree(self) -> bool:
-        a, b = self.a.portray(True), self.b.portray(True)
+        a, b = report_of(self.a, with_digest=True), report_of(self.b, with_digest=True)
         return (a.applied, a.digest) == (b.applied, b.digest)
 
 
@@ -111,7 +114,7 @@ def fail() -> None:
 
 def test_it_keeps_its_state_and_reports_its_progress(pair: Pair) -> None:
     reports = []
-    pair.before_read = lambda: reports.append(pair.b.portray(False).catch_up)
+    pair.before_read = lambda: reports.append(report_of(pair.b).catch_up)
     assert pair.send_gap() == CATCHING_UP
     assert pair.agree()
     assert isinstance(pair.send_gap(), Received)
@@ -124,7 +127,7 @@ def test_it_holds_only_a_batch_in_memory(pair: Pair, monkeypatch: pytest.MonkeyP
     legislator, weights = pair.a.citizen.state.legislator, []
     monkeypatch.setattr(legislator._state, "minimum", legislator.top)
     monkeypatch.setattr(legislator._state, "trim", lambda _: None)
-    pair.before_read = lambda: weights.append(pair.b.portray(False).log_weight)
+    pair.before_read = lambda: weights.append(report_of(pair.b).log_weight)
     pair.send_gap()
     assert pair.agree() and max(weights) < 3 * BATCH_BYTES
 
@@ -133,10 +136,10 @@ def test_a_restart_loses_no_progress(pair: Pair) -> None:
     reads = iter(range(9))
     pair.before_read = lambda: next(reads)
     pair.send_gap()
-    halfway = pair.b.portray(False).applied
+    halfway = report_of(pair.b).applied
     assert not pair.agree()
     pair.restart_b()
-    assert pair.b.portray(False).applied == halfway
+    assert report_of(pair.b).applied == halfway
     pair.before_read = lambda: None
     pair.send_gap()
     assert pair.agree()
@@ -154,7 +157,7 @@ def test_a_small_state_is_given_up_at_once(pair: Pair) -> None:
     pair.b.citizen.persistence.disk.kept_log.limit = 0
     assert isinstance(pair.send_gap(), Received)
     assert not pair.b.testify(None).stateful
-    assert pair.b.portray(False).catch_up == ("waits for a snapshot of the state", 0)
+    assert report_of(pair.b).catch_up == ("waits for a snapshot of the state", 0)
 
 
 def test_a_reply_with_a_gap_counts_as_lost(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -171,7 +174,7 @@ def test_a_citizen_that_retires_stops_reading(pair: Pair) -> None:
     holdings = []
     pair.before_read = lambda: holdings.append(pair.b.testify("republic"))
     pair.send_gap()
-    assert [each.top for each in holdings] == [pair.b.portray(False).top]
+    assert [each.top for each in holdings] == [report_of(pair.b).top]
 
 
 def test_it_reads_no_further_while_entries_wait_for_a_checkpoint(
@@ -180,7 +183,7 @@ def test_it_reads_no_further_while_entries_wait_for_a_checkpoint(
     stored, unapplied = pair.b.citizen.persistence, []
 
     def before_read() -> None:
-        report = pair.b.portray(False)
+        report = report_of(pair.b)
         unapplied.append(report.top != report.applied)
         stored._is_checkpointing = True
 
@@ -210,10 +213,10 @@ def test_a_citizen_that_copies_rows_trims_its_log_in_memory_and_on_disk(
     entries = tuple(pair.a.citizen.state.legislator.log.after(first.position))
     top = entries[-1].position
     pair.b.receive(seal(replace(pair.gap, top=top, minimum=top, entries=entries, start=None)))
-    assert pair.b.portray(False).entries > 10
+    assert report_of(pair.b).entries > 10
     pair.b.citizen.snapshots._release_log()
-    assert pair.b.portray(False).entries == 1
+    assert report_of(pair.b).entries == 1
     until(lambda: not pair.b.citizen.persistence.disk._has_garbage)
     pair.restart_b()
-    report = pair.b.portray(False)
+    report = report_of(pair.b)
     assert (report.entries, report.top, pair.b.testify(None).stateful) == (1, top, False)

@@ -17,6 +17,7 @@ import ray
 from paxos_ray.citizen.citizen import ABANDONED_AFTER_MS
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.snapshots import sender
+from paxos_ray.citizen.snapshots.chunks import SnapshotWriter
 from paxos_ray.citizen.snapshots.sender import FETCH_TIMEOUT_S, MAX_REQUESTS
 from paxos_ray.core import Entry, Legislator, Position, government
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING
@@ -37,6 +38,8 @@ from paxos_ray.wire.errors import WrongVersion
 from paxos_ray.wire.messages import READ, WRITE, EventRequest, LogExtract, RelayedCall, TurnResult
 from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
+from paxos_ray.wire.signing import NO_SECRET
+from tests.citizen.requesting import begin_snapshot, fetch_snapshot, report_of
 from tests.support.clocks import time_with
 from tests.support.soon import attempts, until
 
@@ -78,7 +81,7 @@ def request_to(newcomer: CitizenEndpoints, id: str = "b") -> tuple[CitizenEndpoi
 
 
 def state_of(citizen: CitizenEndpoints) -> Any:
-    report = citizen.portray(True)
+    report = report_of(citizen, with_digest=True)
     measured = "memory_bytes", "free_memory_bytes", "state_bytes", "object_bytes"
     return report._replace(role="", **dict.fromkeys(measured))
 
@@ -197,9 +200,9 @@ def test_the_log_is_readable_from_an_installed_snapshot_on() -> None:
     newcomer = citizen("b")
     leader, request = request_to(newcomer)
     newcomer.receive(request)
-    turn(newcomer.restore(OWNER, 0, fetched(leader, leader.freeze())))
+    turn(newcomer.restore(OWNER, 0, fetched(leader, begin_snapshot(leader))))
     await_loaded(newcomer)
-    for position in (NOTHING, newcomer.portray(False).applied):
+    for position in (NOTHING, report_of(newcomer).applied):
         extract = LogExtract(*unseal(newcomer.extract(position, 10, 1 << 20)))
         whole = LogExtract(*unseal(leader.extract(extract.earliest, 10, 1 << 20)))
         assert extract.verdict == ("gone" if position < extract.earliest else "held")
@@ -252,7 +255,7 @@ def test_the_latest_target_size_is_remembered() -> None:
 
 
 def fetched(donor: CitizenEndpoints, number: int) -> Any:
-    while not isinstance(snapshot := donor.fetch(number), list):
+    while not isinstance(snapshot := fetch_snapshot(donor, number), list):
         pass
     return snapshot
 
@@ -264,11 +267,11 @@ def await_loaded(newcomer: CitizenEndpoints) -> None:
 
 def test_a_leader_provides_several_snapshots_at_once() -> None:
     leader = citizen("leader", founder=True)
-    numbers = [leader.freeze() for _ in range(MAX_REQUESTS)]
+    numbers = [begin_snapshot(leader) for _ in range(MAX_REQUESTS)]
     for number in numbers:
         assert fetched(leader, number)
         with pytest.raises(LookupError):
-            leader.fetch(number)
+            fetch_snapshot(leader, number)
 
 
 def leader_of(newcomer: CitizenEndpoints, id: str = "b") -> CitizenEndpoints:
@@ -304,7 +307,7 @@ def test_a_citizen_answers_while_it_installs_a_large_snapshot(
     leader = leader_of(newcomer)
     with ThreadPoolExecutor() as threads:
         try:
-            references = fetched(leader, leader.freeze())
+            references = fetched(leader, begin_snapshot(leader))
             restoring = threads.submit(newcomer.restore, OWNER, 0, references)
             assert turn(restoring.result(SOON_S)).donor is None, "it is being given the state"
             assert newcomer.loading().doing
@@ -318,7 +321,7 @@ def test_a_citizen_answers_while_it_installs_a_large_snapshot(
             may_end.set()
     await_loaded(newcomer)
     assert newcomer.loading().failures == 0
-    while newcomer.portray(False).applied != leader.portray(False).applied:
+    while report_of(newcomer).applied != report_of(leader).applied:
         carry(leader, newcomer)
     assert state_of(newcomer).digest == state_of(leader).digest
 
@@ -327,32 +330,32 @@ def test_requests_soon_after_each_other_share_a_snapshot() -> None:
     """The second request also gets the entries that were written since the first."""
     newcomer = citizen("b")
     leader = leader_of(newcomer)
-    first = leader.freeze()
+    first = begin_snapshot(leader)
     turn(leader.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(1000))])))
     carry(leader, newcomer)
-    second = leader.freeze()
+    second = begin_snapshot(leader)
     references = [fetched(leader, number) for number in (first, second)]
     assert ray.get(references[0][:-1]) == ray.get(references[1][:-1]), "with the same random id"
     turn(newcomer.restore(OWNER, 0, references[1]))
     await_loaded(newcomer)
-    assert newcomer.portray(False).applied == leader.portray(False).applied
+    assert report_of(newcomer).applied == report_of(leader).applied
 
 
 def test_a_snapshot_is_not_shared_if_later_entries_are_gone() -> None:
     leader = citizen("leader", founder=True)
-    first = leader.freeze()
+    first = begin_snapshot(leader)
     leader.citizen.state.applied_log.tail.restart(Position(9, 9))
-    second = leader.freeze()
+    second = begin_snapshot(leader)
     assert fetched(leader, first), "the first request needs no later entries"
     with pytest.raises(LookupError):
         fetched(leader, second)
-    assert fetched(leader, leader.freeze())
+    assert fetched(leader, begin_snapshot(leader))
 
 
 def test_a_snapshot_that_nobody_fetches_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     """The citizen that requested it may have died."""
     leader = citizen("leader", founder=True)
-    number = leader.freeze()
+    number = begin_snapshot(leader)
     while leader.citizen.snapshots.sender._requests[number].references is None:
         pass
     later = time.monotonic() + FETCH_TIMEOUT_S + 1
@@ -362,7 +365,7 @@ def test_a_snapshot_that_nobody_fetches_is_deleted(monkeypatch: pytest.MonkeyPat
     leader.citizen._ticked_at -= 1  # a turn in the same millisecond would do nothing
     turn(leader.turn(OWNER, 0))
     with pytest.raises(LookupError):
-        leader.fetch(number)
+        fetch_snapshot(leader, number)
 
 
 def test_a_citizen_continues_while_it_computes_a_digest(
@@ -382,13 +385,20 @@ def test_a_citizen_continues_while_it_computes_a_digest(
     leader = citizen("leader", founder=True)
     with ThreadPoolExecutor() as threads:
         try:
-            reporting = threads.submit(leader.portray, True)
+            reporting = threads.submit(report_of, leader, with_digest=True)
             until(begun.exists)
             turn(threads.submit(leader.turn, OWNER, 0).result(SOON_S))
-            assert leader.portray(False).digest is None
+            assert report_of(leader).digest is None
         finally:
             may_end.touch()
         assert reporting.result(SOON_S).digest == digest({"": "made"})
+
+
+def pieces_of(replica: Replica) -> list[Any]:
+    writer = SnapshotWriter(NO_SECRET)
+    writer.write(seal(replica.snapshot()))
+    writer.finish()
+    return writer.followed_by(())
 
 
 def test_after_a_recovery_a_watch_learns_that_earlier_events_are_gone() -> None:
@@ -406,7 +416,7 @@ def test_after_a_recovery_a_watch_learns_that_earlier_events_are_gone() -> None:
     positions = [
         append(encode_batch(session, n, n - 1, [("m", "map.put", (f"k{n}", n))])) for n in (1, 2, 3)
     ]
-    initial = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000)
+    initial = InitialState(pieces_of(replica), (), 1_000_000)
     identity = Identity("h", "rome+1-x", "rome+1-x", True)
     founder = CitizenEndpoints(identity, Settings(), TargetSize(2, 1), initial)
     for after in (positions[0], positions[-1]):
@@ -421,19 +431,19 @@ def test_a_recovery_from_a_shared_snapshot_is_complete() -> None:
     donor = citizen("donor", founder=True)
 
     def snapshot() -> list[Any]:
-        number = donor.freeze(True)
+        number = begin_snapshot(donor)
         for _ in attempts():
-            if isinstance(references := donor.fetch(number), list):
+            if isinstance(references := fetch_snapshot(donor, number), list):
                 break
         return references
 
     turn(donor.turn(OWNER, 0, seal([RelayedCall(1, WRITE, encode_open(10**6))])))
-    session = donor.portray(False).applied
+    session = report_of(donor).applied
     for count in range(3):
         snapshot()  # as for a newcomer; later requests share this snapshot
         body = encode_batch(session, count + 1, count, [("c", "increment", (1,))])
         turn(donor.turn(OWNER, 0, seal([RelayedCall(2 + count, WRITE, body)])))
-    upto = donor.portray(False).applied
+    upto = report_of(donor).applied
     identity = Identity("h", "republic+1-x", "republic+1-x", True)
     founder = CitizenEndpoints(
         identity, Settings(), TargetSize(2, 1), InitialState(snapshot(), (), 1_000_000, upto)
@@ -447,7 +457,7 @@ def test_a_recovery_from_a_shared_snapshot_is_complete() -> None:
 def test_a_recovery_from_an_incomplete_snapshot_is_refused() -> None:
     replica = Replica()
     replica.apply(Entry(Position(1, 1), NOTHING, 0, encode_open(10**6)))
-    initial = InitialState([ray.put(seal(replica.snapshot()))], (), 1_000_000, Position(1, 2))
+    initial = InitialState(pieces_of(replica), (), 1_000_000, Position(1, 2))
     identity = Identity("h", "rome+1-x", "rome+1-x", True)
     with pytest.raises(LookupError, match="end at 1/1, not at 1/2"):
         CitizenEndpoints(identity, Settings(), TargetSize(2, 1), initial)

@@ -9,6 +9,7 @@ from paxos_ray import StorageError
 from paxos_ray.citizen import archiver, state_file
 from paxos_ray.citizen.snapshots.rows import RowSource
 from paxos_ray.storage.database import connect
+from tests.citizen.requesting import report_of
 
 pytestmark = [
     pytest.mark.slow,
@@ -150,7 +151,7 @@ def test_the_scan_goes_on_after_a_restart(voter, monkeypatch, is_record_stale):
     else:
         restarted = voter.restart_from(voter.copy_files())
     restarted.endpoints.save()
-    ended_at = voter.endpoints.portray(False).scanned_at
-    assert restarted.endpoints.portray(False).scanned_at == ended_at
+    ended_at = report_of(voter.endpoints).scanned_at
+    assert report_of(restarted.endpoints).scanned_at == ended_at
     assert (scan(restarted) >= steps) == is_record_stale
-    assert restarted.endpoints.portray(False).scanned_at > ended_at
+    assert report_of(restarted.endpoints).scanned_at > ended_at

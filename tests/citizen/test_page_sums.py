@@ -13,6 +13,7 @@ from paxos_ray.storage import page_sums
 from paxos_ray.storage.database import connect, value_of
 from paxos_ray.storage.listing import fault
 from tests.citizen.only_voter import OnlyVoter
+from tests.citizen.requesting import report_of
 from tests.storage.formats import databases_in, flip, has_page_sums, without_page_sums
 
 
@@ -27,7 +28,7 @@ def earlier(voter, tmp_path):
 def check_goes_on(earlier, folder, has_sums):
     later = earlier.restart_from(folder)
     assert later.digest() == earlier.digest()
-    assert later.endpoints.portray(False).lacks_page_sums != has_sums
+    assert report_of(later.endpoints).lacks_page_sums != has_sums
     later.open_session()
     later.add_keys(1)
     later.endpoints.save()

@@ -21,6 +21,7 @@ from paxos_ray.wire.messages import WRITE, RelayedCall
 from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Limits, Settings, TargetSize
 from tests.citizen.forks import no_thread
+from tests.citizen.requesting import begin_snapshot, fetch_snapshot, report_of
 from tests.support.garbage import peak_of
 from tests.support.soon import SOON_S, until
 
@@ -53,7 +54,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
     go_on.set()
     older.join(SOON_S)
     newer.join(SOON_S)
-    disk, applied = citizen.citizen.persistence.disk, citizen.portray(False).applied
+    disk, applied = citizen.citizen.persistence.disk, report_of(citizen).applied
     with disk._file_lock:
         assert disk.file.head().checkpoint == applied
 
@@ -64,8 +65,8 @@ def test_an_island_is_not_recovered_without_room_for_its_state(
 ) -> None:
     """Otherwise the survivors' files would be deleted, and the state be in memory only."""
     old = CitizenEndpoints(Identity("a", "old", "old", founder=True), Settings(), TargetSize(1, 1))
-    number = old.freeze()
-    pieces = until(lambda: isinstance(answer := old.fetch(number), list) and answer)
+    number = begin_snapshot(old)
+    pieces = until(lambda: isinstance(answer := fetch_snapshot(old, number), list) and answer)
     initial = InitialState(pieces, (), 1_000_000)
     monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
     identity = Identity("founder", "old+1", "old+1", founder=True)
@@ -151,12 +152,12 @@ def test_a_citizen_starts_without_its_whole_log_in_memory(
         first.turn("coordinator", 0, seal(calls))
         if number == saved_at:
             first.save()
-    before, disk = first.portray(True), first.citizen.persistence.disk
+    before, disk = report_of(first, with_digest=True), first.citizen.persistence.disk
     disk.flush()
     disk.file.close()
     started, identity = [], identity._replace(returns=True)
     assert peak_of(lambda: started.append(CitizenEndpoints(identity, *options))) < 10**7
-    after = started[0].portray(True)
+    after = report_of(started[0], with_digest=True)
     assert (after.sessions, after.digest) == (300, before.digest)
     assert after.log_weight > limits.log_bytes + limits.queue_bytes
     assert started[0].citizen.persistence.disk._log_weight == disk._log_weight
@@ -181,7 +182,7 @@ def test_only_a_stored_citizen_drops_its_outdated_state_for_a_snapshot(
     assert citizen.large_values.note_references() == {"group": "actors"}
     if stored:
         with pytest.raises(LookupError, match="no state to send"):  # or a backup would be empty
-            endpoints.freeze(True)
+            begin_snapshot(endpoints)
 
 
 @pytest.mark.usefixtures("cluster")

@@ -252,11 +252,11 @@ def test_a_folder_of_several_citizens_is_refused_and_keeps_its_files(embed, run)
 
 
 def test_a_visit_keeps_the_feature_level(embed):
-    shutil.copytree(RELEASED / "0.14.0" / "pipelines", "state/pipelines")
+    shutil.copytree(RELEASED / "0.15.0" / "pipelines", "state/pipelines")
     with closing(StoredFolder("state")) as folder:
         island = folder.attach("pipelines", None)
         assert island.counter("sold").increment() == 1
-        assert island._client.level == 18
+        assert island._client.level == 19
 
 
 def test_a_long_path_and_a_copy(embed, program):

@@ -14,8 +14,10 @@ from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.relay_placement import RelayPlacement
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.transport.rpc import ANSWER
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.reports import Node
+from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.fake_citizens import Silent
 from tests.support.soon import until_async
@@ -50,7 +52,7 @@ def citizens_of(*actors: Actor) -> tuple[tuple[str, Any], ...]:
 
 
 async def known(deputy: Deputy) -> tuple[str, ...]:
-    return (await deputy.known()).citizens
+    return (await deputy.known(ReportDeputy().plain()))[ANSWER].citizens
 
 
 async def all_that_is_ready() -> None:

@@ -39,6 +39,7 @@ from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import as_remote, find_named, named, names
 from paxos_ray.wire.codec import seal
+from paxos_ray.wire.requests import ReadLimits
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, namespace
 from tests.island.stored_files import files, is_free
 from tests.machines.conftest import ScriptedLog
@@ -302,7 +303,7 @@ def test_the_coordinator_of_a_failed_launch_has_relayed_nothing(name, tmp_path, 
 
     def fail_at_the_end(members, _):
         coordinator = Peer(find_named(COORDINATOR, name), members[0].citizen.credentials)
-        coordinator.limits.remote().get(SOON_S)
+        coordinator.request(ReadLimits()).get(SOON_S)
         with pytest.raises(NoAnswer):
             coordinator.alive.remote().get(1)
         raise StorageError(tmp_path, "it is refused")

@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from paxos_ray.durable.calling import host_calls, pending_calls
+from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.simulation.schedules.plan import draw
 from paxos_ray.simulation.schedules.schedule import Schedule
@@ -147,12 +148,13 @@ def with_patient_callers(run: Callable[[int], str | None]) -> Callable[[int], st
 def with_late_activations(run: Callable[[int], str | None]) -> Callable[[int], str | None]:
     """Wrap `run` so that hosts read each start back before calling its method.
 
-    Hosts do this under `max_runs` and on islands at an earlier feature level.
+    Hosts do this under `max_runs`.
     """
 
     def lately(seed: int) -> str | None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
+            patch.setattr(StoreClient, "load_admission", lambda _: None)
             return run(seed)
 
     lately.__name__ = f"{run.__name__} and late activations"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host.idle_watch import IdleWatch
+from paxos_ray.durable.host.runs.run_starts import RunStarts
 from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.runs.idle_actors import IdleActors
 from paxos_ray.machines.actors.runs.records import ActorRuns
@@ -25,6 +26,7 @@ def retention_and_separate_reads(seed: int) -> str | None:
     """Run `retention` with hosts that read an actor and its run sequentially."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Feature, "FEWER_READS", LEVEL + 1)
+        patch.setattr(RunStarts, "can_look_ahead", lambda *_: False)
         return retention(seed)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.durable.host.runs.run_mail import RunMail
+from paxos_ray.durable.host.runs.run_starts import RunStarts
 from paxos_ray.durable.host.runs.runs import Runs
 from paxos_ray.durable.host.steps.step_queue import StepQueue
 from paxos_ray.durable.host.steps.stopped_attempts import StoppedAttempts
@@ -55,6 +56,7 @@ def workflows_and_separate_reads(seed: int) -> str | None:
     """Run `workflows` with hosts that read an actor and its run sequentially."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Feature, "FEWER_READS", LEVEL + 1)
+        patch.setattr(RunStarts, "can_look_ahead", lambda *_: False)
         return workflows(seed)
 
 

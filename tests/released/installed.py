@@ -51,8 +51,12 @@ SERVED = [*COMMITS][-2:]
 
 OLDEST_SERVED_RELEASE, NEWEST = SERVED
 
-BRIDGE = "0.14.0"
-"""The last release that can renew a running island of any earlier release."""
+BRIDGES = "0.14.0", "0.16.0"
+"""The releases that a running island is renewed to, in order, before this one can renew it.
+
+The first is the last release that can renew an island of any earlier release. Each of the others
+can renew an island of the one before it, and the last one is served.
+"""
 
 ROOT = Path(__file__).parents[2]
 CLIENT = Path(__file__).with_name("client.py")

@@ -59,7 +59,10 @@ SOURCE = SourceFiles({"shop/__init__.py": b"", "shop/a.py": b"a = 1", "größe":
 ACTOR_QUERIES = (
     ("backlog",),
     ("dead", 10),
-    ("fetch", [("state", KEY), ("replies", "c", SLOT, 0), ("mail", SLOT, 0), ("result", "key")]),
+    (
+        "fetch",
+        [("state", KEY), ("replies", "c", SLOT, 0), ("mail", SLOT, 0), ("result or quota", "key")],
+    ),
 )
 
 

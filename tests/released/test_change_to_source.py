@@ -1,4 +1,4 @@
-"""A running group of release 0.14.0 changes to source, and loses nothing."""
+"""A running group of the oldest served release changes to source, and loses nothing."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import Packages, old_and_new
+from tests.released.installed import OLDEST_SERVED_RELEASE, Packages, old_and_new
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
@@ -74,7 +74,7 @@ WORKFLOWS = "pinned", "following"
 
 
 def test_a_running_group_changes_to_source(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, "0.14.0")
+    packages = Packages(tmp_path, OLDEST_SERVED_RELEASE)
     with old_and_new(packages) as (old, new):
         for client, fee in ((old, 10), (new, 20)):
             package = tmp_path / "checkouts" / str(fee) / "bank"

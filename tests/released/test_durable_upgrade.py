@@ -83,9 +83,9 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
             check_history(key, new.ask(f"island.actors('accounts')[{key}].history()"), results)
 
 
-def test_an_old_host_takes_starts_and_goes_on_with_early_runs(tmp_path: Path) -> None:
-    """The island has the highest level, so its new hosts give runs early activations."""
-    release = "0.14.0"  # the last one without early activations
+def test_an_old_host_takes_starts_and_resumes_the_runs_of_new_hosts(tmp_path: Path) -> None:
+    """The island has the highest level, which the old host's release does not know."""
+    release = OLDEST_SERVED_RELEASE
     packages = Packages(tmp_path, release)
     packages.upgrade()
     with old_and_new(packages) as (old, new):

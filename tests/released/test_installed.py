@@ -9,13 +9,17 @@ from unittest import SkipTest
 import pytest
 
 from tests.released import installed
-from tests.released.installed import COMMITS, unpacked, version_of
+from tests.released.installed import BRIDGES, COMMITS, SERVED, unpacked, version_of
 from tests.support.forked_program import run_program
 
 
 def test_each_release_with_files_has_a_commit() -> None:
     folders = sorted(Path(__file__).parent.glob("*.*.*/"), key=version_of)
     assert [folder.name for folder in folders] == list(COMMITS)
+
+
+def test_the_last_bridge_is_served() -> None:
+    assert BRIDGES[-1] in SERVED
 
 
 @pytest.mark.slow

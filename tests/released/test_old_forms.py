@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.machines import LEVEL
-from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Batch, decode, encode_batch
+from tests.machines.actors.methods.old_callers import for_level
 from tests.released.store_logs import Player
 from tests.released.store_outcomes import outcomes
 

@@ -1,5 +1,5 @@
-"""An island of release 0.14.0 with state files is upgraded while it has pinned runs, tenants,
-handlers and families. All tests look at the same island, after the upgrade."""
+"""An island of the oldest served release is upgraded while it has state files, pinned runs,
+tenants, handlers and families. All tests look at the same island, after the upgrade."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from typing import NamedTuple
 import pytest
 
 from paxos_ray.machines import LEVEL
-from tests.released.installed import Packages, Program, old_and_new
+from paxos_ray.machines.level import OLDEST_SERVED
+from tests.released.installed import OLDEST_SERVED_RELEASE, Packages, Program, old_and_new
 from tests.released.orders import KEEP_FAILED_RUNS_S
 from tests.support.soon import until
 
@@ -84,7 +85,7 @@ def begin_runs(shop: Shop) -> None:
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     """The runs have begun with code that charges euros. The current code charges cents."""
     folder = tmp_path_factory.mktemp("orders")
-    packages = Packages(folder, "0.14.0")
+    packages = Packages(folder, OLDEST_SERVED_RELEASE)
     with old_and_new(packages) as (old, new):
         shop = Shop(old, new, folder)
         for client in (old, new):
@@ -99,7 +100,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
 
         new.ask("(orders := (island := paxos_ray.attach('shop')).actors('orders'))")
         old_hosts = new.ask(HOST_PIDS)
-        assert new.ask("island._client.level") == 18
+        assert new.ask("island._client.level") == OLDEST_SERVED
         packages.install_beside()
         new.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")
         assert not set(new.ask(HOST_PIDS)) & set(old_hosts)

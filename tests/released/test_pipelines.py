@@ -77,9 +77,6 @@ def test_runs_go_on_through_a_live_upgrade(version: str, tmp_path: Path) -> None
 
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(PARCELS)!r}))")
-        if version == "0.14.0":  # it has no live queries
-            with pytest.raises(Failed, match="UpgradeNeeded"):
-                new.ask("str(deploy_parcels(island))")
 
         packages.install_beside()
         new.ask("str(island.renew(timeout_s=LIMIT_S, progress=False))")

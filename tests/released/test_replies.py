@@ -51,10 +51,9 @@ def test_stored_requests_are_answered():
         assert [event.value for event in answers] == ["first", "ValueError: second", 3, 4]
 
 
-@pytest.mark.parametrize("release", ["0.14.0", "0.15.0"])
-def test_an_old_host_passes_a_request_on_unread(release):
+def test_an_old_host_passes_a_request_on_unread():
     command = [sys.executable, "-c", ON_OLD_HOST, groups.__file__]
-    saved = subprocess.check_output(command, input=FILE.read_bytes(), cwd=unpacked(release))
+    saved = subprocess.check_output(command, input=FILE.read_bytes(), cwd=unpacked("0.15.0"))
     # Only the host is meant to be old: the citizens would have kept this table.
     requests = pickle.loads(FILE.read_bytes())["open requests"]
     with testing.island() as island:

@@ -1,4 +1,4 @@
-"""The kept calls that release 0.15 stores can be read, also by hosts of release 0.14."""
+"""The kept calls that release 0.15 stores can be read."""
 
 import pickle
 from pathlib import Path
@@ -22,10 +22,3 @@ def test_a_kept_call() -> None:
     kept = Placeholder.unpack(STORED)
     assert kept == Placeholder("ab", 7, CALL)
     assert (kept.call.keyed.key, kept.call.origin.group) == ("once", "orders")
-
-
-def test_to_release_0_14_it_is_a_plain_placeholder() -> None:
-    payload = Placeholder("ab", 7, CALL).pack()
-    args, _ = pickle.loads(payload)
-    assert args == ("ab", 7)
-    assert b"paxos_ray" not in payload

@@ -1,8 +1,9 @@
-"""It does not matter which release has launched an island. It is renewed to release 0.14, and
-then to this one, although Ray restarts its processes from the classes of the first."""
+"""It does not matter which release has launched an island. It is renewed to each of the `BRIDGES`,
+and then to this release, although Ray restarts its processes from the classes of the first."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 import paxos_ray
 from paxos_ray.machines import LEVEL
 from tests.released.installed import (
-    BRIDGE,
+    BRIDGES,
     CITIZENS,
     DEPUTY,
     RENEW,
@@ -21,7 +22,6 @@ from tests.released.installed import (
     assert_replicas_agree,
     cluster,
     has_deputy,
-    old_and_new,
     release_of,
     releases_of_citizens,
 )
@@ -69,23 +69,28 @@ AFTER = {
 has pickled."""
 
 
-def launch_and_renew(packages: Packages, first: Program, old: Program, storage: Path) -> None:
-    """Launch the island by the `first` client, and renew it to the release of the `old` one."""
-    first.ask(f"str(island := paxos_ray.launch('shop', 3, storage={str(storage)!r}))")
-    # Ray keeps the processes of tasks, which have then loaded the first release.
-    assert sorted(first.ask("ray.get([sell.remote(island) for _ in range(2)])")) == [1, 2]
-    until(lambda: has_deputy(first))  # else it could load modules of both releases
-    packages.install_beside(BRIDGE)
-    old.ask("str(island := paxos_ray.attach('shop'))")
-    old.ask(RENEW)
-    assert releases_of_citizens(old) == {BRIDGE}
+def renew_to(release: str, packages: Packages, start_client: Callable[[Path], Program]) -> Program:
+    """Install a release and renew the island with it. Returns a client with that release."""
+    packages.install_beside(release)
+    client = start_client(packages.of(release))
+    client.ask("str(island := paxos_ray.attach('shop'))")
+    client.ask(RENEW)
+    assert releases_of_citizens(client) == {release}
+    until(lambda: has_deputy(client))  # otherwise it could load modules of two releases
+    return client
 
 
 def test_an_island_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
     packages = Packages(tmp_path, "0.3.0")
+    storage = str(tmp_path / "storage")
     with cluster(packages) as start_client:
-        first, old, new = map(start_client, (packages.old, packages.of(BRIDGE), packages.new))
-        launch_and_renew(packages, first, old, tmp_path / "storage")
+        first, new = map(start_client, (packages.old, packages.new))
+        first.ask(f"str(island := paxos_ray.launch('shop', 3, storage={storage!r}))")
+        # Ray keeps the processes of tasks, which have then loaded the first release.
+        assert sorted(first.ask("ray.get([sell.remote(island) for _ in range(2)])")) == [1, 2]
+        until(lambda: has_deputy(first))  # otherwise it could load modules of two releases
+        for bridge in BRIDGES:
+            old = renew_to(bridge, packages, start_client)
         for name, made in HANDLES.items():
             old.ask(f"str({name} := {made})")
         old.ask("str(watch := inventory.watch('rope'))")
@@ -94,16 +99,16 @@ def test_an_island_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
         new.ask(f"globals().update(unpickled({things!r}))")
         for client in (old, new):
             client.ask("str(counting := Counting(sold))")
-        assert new.ask(LEVEL_IN_USE) < LEVEL
+        until(lambda: new.ask(LEVEL_IN_USE) == old.ask("paxos_ray.machines.LEVEL"))
         citizens = new.ask(CITIZENS)
 
-        # The coordinator of 0.3.0 has launched these citizens, so they restart from its class.
+        # An older coordinator launched these citizens, so they restart from its class.
         packages.install_beside()
         pid = new.ask("(last := island.status().citizens[-1]).pid")
         new.ask(f"os.kill({pid}, 9)")
         pids = "[each.pid for each in island.status().citizens if each.id == last.id]"
         until(lambda: new.ask(pids) not in ([], [None], [pid]))
-        assert releases_of_citizens(new) == {BRIDGE, paxos_ray.__version__}
+        assert releases_of_citizens(new) == {BRIDGES[-1], paxos_ray.__version__}
 
         renewed = new.ask(RENEW)
         assert len(renewed) == 3 and not set(renewed) & set(citizens)
@@ -124,16 +129,19 @@ def test_an_island_of_the_first_release_is_upgraded(tmp_path: Path) -> None:
     """Its own `renew` leaves its coordinator, which knows no feature levels."""
     packages = Packages(tmp_path, "0.1.0")
     increment = "paxos_ray.attach('shop').counter('sold').increment()"
-    with old_and_new(packages) as (first, new):
+    with cluster(packages) as start_client:
+        first, new = map(start_client, (packages.old, packages.new))
         first.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
         assert first.ask(increment) == 1
         until(lambda: has_deputy(first))
-        packages.install_beside(BRIDGE)
+        packages.install_beside(BRIDGES[0])
         first.ask(RENEW)
+        with pytest.raises(Failed, match=r"through 0\.16"):
+            new.ask(increment)
+        for bridge in BRIDGES[1:]:
+            renew_to(bridge, packages, start_client)
 
         packages.install_beside()
-        with pytest.raises(Failed, match="a renewal has not finished"):
-            new.ask(increment)
         new.ask("str(island := paxos_ray.attach('shop'))")
         new.ask(RENEW)
         assert releases_of_citizens(new) == {paxos_ray.__version__}

@@ -10,7 +10,7 @@ import pytest
 import paxos_ray
 from paxos_ray.machines import LEVEL
 from tests.released.installed import (
-    BRIDGE,
+    BRIDGES,
     CITIZENS,
     COMMITS,
     RENEW,
@@ -30,7 +30,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 HERE = Path(__file__).parent
 TOO_OLD = [*COMMITS][-3]
-REFUSAL = r"has citizens of paxos_ray 0\.13 or earlier .* through 0\.14.*shutdown.* backup"
+REFUSAL = (
+    r"has citizens of paxos_ray 0\.14 or earlier .* through 0\.16.* 0\.14 first.*shutdown.* backup"
+)
 ATTACH = "(island := paxos_ray.attach('shop'))"
 HAS_STATE_FILES = "all(not c.conversion and c.state_file_bytes for c in island.status().citizens)"
 COMMAND = (
@@ -85,10 +87,10 @@ def test_it_is_refused_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) ->
         for call in REFUSED_CALLS:
             assert_refused(new, f"{ATTACH}.{call}")
         code, message = new.ask(COMMAND.format("renew shop"))
-        assert (code, "through 0.14" in message) == (4, True), message
+        assert (code, "through 0.16" in message) == (4, True), message
         code, message = new.ask(COMMAND.format("status shop"))
         assert (code, message.partition(":")[0]) == (0, "degraded"), message
-        assert "through 0.14" in message
+        assert "through 0.16" in message
         assert new.ask(f"len({ATTACH}.status().citizens)") == 3
         assert old.ask(CITIZENS) == citizens
         assert old.ask("sorted(island.objects())") == ["albums"]
@@ -121,15 +123,13 @@ def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> 
         until(lambda: has_deputy(old))
 
         packages.install_beside()
-        pid = old.ask("(last := island.status().citizens[-1]).pid")
-        old.ask(f"os.kill({pid}, 9)")
-        pids = "[each.pid for each in island.status().citizens if each.id == last.id]"
-        until(lambda: old.ask(pids) not in ([], [None], [pid]))
-        assert releases_of_citizens(old) == {TOO_OLD, paxos_ray.__version__}
+        old.ask("os.kill(island.status().citizens[-1].pid, 9)")
+        until(lambda: releases_of_citizens(old) == {TOO_OLD, paxos_ray.__version__})
         assert_refused(new, f"{ATTACH}.renew()")
 
         old.ask("os.kill(island.status().coordinator.pid, 9)")
-        until(lambda: old.ask("any('through 0.14' in each.text for each in island.events())"))
+        until(lambda: release_of(new, "coordinator") == paxos_ray.__version__)
+        until(lambda: new.ask(f"any('through 0.16' in each.text for each in {ATTACH}.events())"))
         assert_refused(new, f"{ATTACH}.counter('sold').increment()")
         counted = old.ask("counting.stop()")
         assert sorted(counted) == list(range(1, old.ask("sold.value()") + 1))
@@ -151,7 +151,7 @@ def test_a_renewal_that_has_replaced_only_the_citizens_is_completed(tmp_path: Pa
         until(lambda: has_deputy(old))
         citizens = old.ask(CITIZENS)
 
-        packages.install_beside(BRIDGE)
+        packages.install_beside(BRIDGES[-1])
         old.ask(f"island.ask('renew', float('inf'), {tuple(citizens)})")
         until(lambda: not set(old.ask(CITIZENS)) & set(citizens))
         assert release_of(old, "coordinator") == TOO_OLD

@@ -36,9 +36,9 @@ class Donor:
         self.servers = []
         self.introduce = SimpleNamespace(remote=lambda _: SimpleNamespace(get=self._introduction))
 
-    def listen(self, method=READ_PART):
+    def listen(self):
         served = ServedMethod(lambda *_: self.may_answer.wait() and "line", pool=self.pool)
-        self.servers.append(LineServer(line_methods(NO_SECRET, {method: served})))
+        self.servers.append(LineServer(line_methods(NO_SECRET, {READ_PART: served})))
         listening = self.servers[-1].listen("127.0.0.1", None)
         self.address = asyncio.run_coroutine_threadsafe(listening, shared_loop()).result(SOON_S)
 
@@ -88,10 +88,7 @@ def test_all_parts_but_the_first_go_by_one_line_that_ends_with_the_copy(donor, p
     until(line.closed.done)
 
 
-@pytest.mark.parametrize("is_old", [True, False], ids=["an older donor", "no lines"])
-def test_parts_that_go_by_ray_have_pauses_between_them(donor, pauses, is_old):
-    if is_old:
-        donor.listen("another")
+def test_parts_that_go_by_ray_have_pauses_between_them(donor, pauses):
     assert ways(PartCalls(donor), 4) == ["ray"] * 4
     assert (donor.introductions, pauses) == (1, [PART_INTERVAL_S] * 3)
 

@@ -1,4 +1,4 @@
-"""Requests between a `Peer` and an actor that is restarted with other releases, without Ray."""
+"""Requests between a `Peer` and an actor, without Ray."""
 
 from __future__ import annotations
 
@@ -9,13 +9,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from ray.exceptions import ActorUnavailableError
 
-from paxos_ray.client.interfaces import ProcessLost
 from paxos_ray.core.log import NOTHING
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.rpc import pack_answer, pack_request, serve, unpack
-from paxos_ray.wire import legacy_requests
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded, WrongSecret
 from paxos_ray.wire.requests import (
@@ -53,7 +50,6 @@ class Citizen:
 
     def __init__(self) -> None:
         self.is_old = False
-        self.is_away = False
         self.calls: list[str] = []
 
     def __getattr__(self, method: str) -> Any:
@@ -69,15 +65,12 @@ class Citizen:
         return SimpleNamespace(remote=remote)
 
     def _serve(self, method: str, signed: bytes) -> Any:
-        if self.is_away:
-            raise ActorUnavailableError("it is restarting", None)
-        if self.is_old:
-            arguments = unseal(SECRET.verify(method + ">", signed))
-            results = {("answered", ()): 5, ("freeze", (True, False, True)): 21}
-            result = PIECES if method == "fetch" else results[method, arguments]
+        if self.is_old:  # it ignores the attached request
+            assert unseal(SECRET.verify(method + ">", signed)) == ()
+            result = 5
         else:
-            result = serve(HANDLERS, method, unpack(SECRET, method, signed))
-        return result if method == "fetch" else pack_answer(SECRET, method, result)
+            result = serve(HANDLERS, unpack(SECRET, method, signed))
+        return pack_answer(SECRET, method, result)
 
 
 @pytest.fixture
@@ -86,57 +79,29 @@ def citizen(monkeypatch: pytest.MonkeyPatch) -> Citizen:
     return Citizen()
 
 
-def test_the_caller_follows_the_release_of_the_actor(citizen: Citizen) -> None:
-    peer = Peer(citizen, SECRET)
-
-    def calls_of_a_request() -> list[str]:
-        citizen.calls.clear()
-        assert peer.request(BeginSnapshot(streamed=True)).wait() == 21
-        return citizen.calls
-
-    assert calls_of_a_request() == ["answered"]
-    citizen.is_old = True  # without a failed call in between
-    assert calls_of_a_request() == ["answered", "freeze"]
-    assert calls_of_a_request() == ["freeze"]
-    citizen.is_old = False
-    assert calls_of_a_request() == ["freeze"]
-    citizen.is_away = True
-    with pytest.raises(ProcessLost):
-        calls_of_a_request()
-    citizen.is_away = False
-    assert calls_of_a_request() == ["answered"]
+def test_a_request_takes_one_call_to_its_entry(citizen: Citizen) -> None:
+    assert Peer(citizen, SECRET).request(BeginSnapshot(streamed=True)).wait() == 21
+    assert citizen.calls == ["answered"]
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_references_reach_the_caller_as_they_are(citizen: Citizen, is_old: bool) -> None:
+def test_references_reach_the_caller_as_they_are(citizen: Citizen) -> None:
     async def fetch() -> Any:
         return await Peer(citizen, SECRET).request(FetchSnapshot(number=1))
 
-    citizen.is_old = is_old
     assert asyncio.run(fetch()) is PIECES
 
 
-def test_a_new_request_is_refused_only_while_the_actor_is_older(citizen: Citizen) -> None:
-    peer = Peer(citizen, SECRET)
+@pytest.mark.parametrize("request_", [WriteErasure(awaited=NOTHING), FetchSnapshot(number=1)])
+def test_an_actor_too_old_for_requests_needs_an_upgrade(citizen: Citizen, request_: Any) -> None:
     citizen.is_old = True
-    peer.request(BeginSnapshot(streamed=True)).wait()
-    with pytest.raises(UpgradeNeeded, match="lacks the request WriteErasure"):
-        peer.request(WriteErasure(awaited=NOTHING)).wait()
-    peer.request(BeginSnapshot(streamed=True)).wait()
-    citizen.is_old = False
-    assert peer.request(WriteErasure(awaited=NOTHING)).wait() is None
+    with pytest.raises(UpgradeNeeded, match=f"lacks the request {type(request_).__name__}"):
+        Peer(citizen, SECRET).request(request_).wait()
 
 
-def test_a_newer_field_is_not_dropped_for_an_older_actor(
-    citizen: Citizen, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    call = legacy_requests.OldCall("freeze", (True, False, True))
-    monkeypatch.setitem(legacy_requests._OLD_CALLS, BeginSnapshot, lambda: call)
-    peer = Peer(citizen, SECRET)
-    citizen.is_old = True
-    assert peer.request(BeginSnapshot()).wait() == 21
-    with pytest.raises(UpgradeNeeded, match=r"BeginSnapshot\(streamed\)"):
-        peer.request(BeginSnapshot(streamed=True)).wait()
+@pytest.mark.parametrize("arguments", [(), (False,)])
+def test_a_caller_too_old_for_requests_needs_an_upgrade(arguments: tuple[Any, ...]) -> None:
+    with pytest.raises(UpgradeNeeded, match="install a newer package for this program"):
+        serve(HANDLERS, arguments)
 
 
 @pytest.mark.parametrize(
@@ -149,7 +114,7 @@ def test_a_newer_field_is_not_dropped_for_an_older_actor(
 )
 def test_an_unknown_request_or_field_is_refused(request_: PlainRequest, named: str) -> None:
     with pytest.raises(UpgradeNeeded, match=f"lacks the request {named}: .*renew"):
-        serve(HANDLERS, "answered", (request_,))
+        serve(HANDLERS, (request_,))
 
 
 def test_a_field_with_its_default_is_not_sent() -> None:

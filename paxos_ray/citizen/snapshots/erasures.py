@@ -1,8 +1,7 @@
 """Lets a backup wait until erased actors' rows are gone from the donor's state file.
 
 Otherwise the backup would copy those rows, followed by their removal. The reader does the waiting
-because a citizen serves Ray calls one at a time. Only citizens that support `Feature.ERASURE`
-accept the request.
+because a citizen serves Ray calls one at a time.
 """
 
 from __future__ import annotations

@@ -7,10 +7,9 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.citizen.snapshots import rows
-from paxos_ray.retry import Deadline
 from paxos_ray.storage.page_copy import PageDraft
 from paxos_ray.storage.page_source import PagePart, PageRequest
-from paxos_ray.wire.requests import PART_INTERVAL_S, ReadPages
+from paxos_ray.wire.requests import ReadPages
 
 if TYPE_CHECKING:
     from paxos_ray.transport.part_calls import Answer, PartCalls
@@ -66,27 +65,3 @@ class PageFetcher:
         self._asked_at = time.monotonic()
         request = ReadPages(ticket=self._request.ticket, digests=self._request.digests)
         return self._donor.request(request)
-
-
-class PacedPages:
-    """Rate-limits the pages that a donor sends to 0.14 receivers.
-
-    Those receivers request pages through Ray as fast as they can, which would fill its object store
-    (see `transport.part_calls`). A request that arrives too soon gets a part with no pages, so the
-    receiver waits and retries.
-    """
-
-    def __init__(self, read: Callable[[PageRequest], PagePart | None]) -> None:
-        self._read = read
-        self._pauses: dict[bytes, tuple[Deadline, PagePart]] = {}  # keyed by the next part's ticket
-
-    def read(self, request: PageRequest) -> PagePart | None:
-        """Return the next part, or an empty one."""
-        self._pauses = {key: pause for key, pause in self._pauses.items() if not pause[0].expired}
-        if request.ticket in self._pauses:
-            return self._pauses[request.ticket][1]
-        pause_ends = Deadline(PART_INTERVAL_S)
-        part = self._read(request)
-        if part is not None and part.ticket and part.pieces:
-            self._pauses[part.ticket] = pause_ends, part._replace(pieces=[])
-        return part

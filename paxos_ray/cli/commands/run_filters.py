@@ -182,8 +182,6 @@ def change_all(
         if is_any_open_run and State.PAUSED not in action.states:
             if paused := bulk.find(wanted._replace(states=(State.PAUSED.value,))):
                 say(f"With --force, {texts.count(len(paused), 'paused run')} would match, too.")
-        if runs and not bulk.knows_dependencies:
-            say("Until you renew the island, this does not skip runs that others depend on.")
         if runs and (caution := action.caution(bulk, runs)):
             say(caution)
         if runs and not yes:

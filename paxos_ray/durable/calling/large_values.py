@@ -38,7 +38,6 @@ from paxos_ray.machines.actors.runs.values import (
 )
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import TooLarge
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import OutcomeUnknown, StorageError, TimedOut, UpgradeNeeded, ValueLost
@@ -67,14 +66,14 @@ class RunName(NamedTuple):
         value = self.key, self.id, content.id, content.reference
         return change_of(self.group, Store.keep_value, *value, method, arguments)
 
-    def sharing(self, client: Client, pickled: bytes, digest: str = "") -> Change[None] | None:
+    def sharing(self, pickled: bytes, digest: str = "") -> Change[None] | None:
         """Return an operation that makes the run retain each `Stored` inside a large pickle.
 
         The store cannot see into the pickle. If the pickle's `digest` is given, every run that
         receives the pickle by reference retains the values too. Returns None if there is nothing to
         do.
         """
-        keys = stored_keys(pickled) if client.level >= Feature.DEPENDENT_RUNS else []
+        keys = stored_keys(pickled)
         arguments = self.key, self.id, keys, digest
         return change_of(self.group, Store.share_values, *arguments) if keys else None
 
@@ -136,7 +135,7 @@ def keep(
 ) -> Content:
     """Store a pickle for a run, waiting through outages. See `Loan` for the errors."""
     content = Loan(client, pickled, subject, run).content
-    sharing = run.sharing(client, pickled, content.id if by_reference else "")
+    sharing = run.sharing(pickled, content.id if by_reference else "")
     if sharing is not None:
         with_patience(lambda: call_store(client, sharing, None))
     return content

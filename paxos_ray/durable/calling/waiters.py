@@ -23,7 +23,6 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Query, level_of
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.wire.errors import UpgradeNeeded
 
 T = TypeVar("T")
 
@@ -76,14 +75,6 @@ class Waiter:
             limit_s = None if limit_s is None else max(limit_s, feature_level.MAX_LOOP_BLOCK_S)
             check = feature_level.require_async(self.client, level)
             await _within(check, limit_s, "the call was not made")
-
-    async def has_level(self, level: int, limit_s: float | None = None) -> bool:
-        """Return whether the island has reached a feature level. Waits like `require`."""
-        try:
-            await self.require(level, limit_s)
-        except UpgradeNeeded:
-            return False
-        return True
 
     async def wait_for_capacity(self, weight: int, limit_s: float | None) -> None:
         """See `FlowControl.wait`."""

@@ -56,7 +56,6 @@ _VERBS: Final = {"paused": "pause", "failed": "fail"}  # a migration cancels run
 class _ReplayOnly(DryActivations):
     @override
     def _replay_journal(self, turn: Turn, history: History, loaded: LoadedRun) -> None:
-        loaded.execution.attempts.level = self._runner.level()
         replay = CheckedReplay(turn, history, loaded, self._runner_of, self.needs_import)
         replay.complete(now_ms=None)  # `is_replaying` stays true
 

@@ -246,10 +246,7 @@ STOPPING: Final = frozenset((CANCEL_TURN, DROP_MESSAGE, FORCE_DELETE, RESTART_ST
 """The pseudo-methods that stop other turns or steps. See `host.turns.stopping`."""
 
 FOR_ERASURE: Final = "erasure"
-"""An argument that makes `FORCE_DELETE` consume the idempotency keys of the calls it cancels.
-
-Hosts running 0.14 ignore it.
-"""
+"""An argument that makes `FORCE_DELETE` consume the idempotency keys of the calls it cancels."""
 
 CONFIRM_BYTES: Final = 4_096
 """A slot's replies are confirmed promptly at this size, and otherwise by the next call."""

@@ -7,7 +7,6 @@ from contextlib import suppress
 from io import BytesIO
 from typing import Any, NamedTuple
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.local_values import (
@@ -26,12 +25,11 @@ from paxos_ray.durable.source.selection import has_source
 from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.classes.deployed_class import companion_classes
 from paxos_ray.machines.errors import InvalidClass, TooLarge
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import current_application
 from paxos_ray.machines.pickling.by_value import pack_class
 from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.structural_digest import examine_class
-from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
+from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
 
@@ -109,10 +107,9 @@ class CodeChoice(NamedTuple):
             if self.is_for_program and (code := self._without_local_values(may_use_source, warns)):
                 return Described(code)
             if may_use_source:
-                with suppress(UpgradeNeeded):
-                    described = self._from_source(Source())
-                    log.log(self._level, _CHOSEN, self.name, f"because {error}")
-                    return described
+                described = self._from_source(Source())
+                log.log(self._level, _CHOSEN, self.name, f"because {error}")
+                return described
             raise InvalidClass(
                 f"{error}. Deploy it with source=True, which requires defining it at the top "
                 "level of a module other than the main program. Or create what it needs in a "
@@ -160,7 +157,6 @@ class CodeChoice(NamedTuple):
         deployment.check_class(self.cls, self.args, self.kwargs)
         release = SourceRelease(self.client, self.name, self.current)
         code, files = release.describe(self.cls, self.args, self.kwargs, options)
-        feature_level.require(self.client, Feature.SOURCE)
         return Described(code, files)
 
     def _for_source_group(self, options: Source) -> Described:

@@ -18,7 +18,6 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, cast
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.calling.port import call_store
@@ -44,9 +43,8 @@ from paxos_ray.durable.source.second_import import (
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
-from paxos_ray.machines.classes.decorators import is_live, is_pinned
+from paxos_ray.machines.classes.decorators import is_pinned
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.class_loader import was_sent
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -190,9 +188,6 @@ def describe(
     choice = CodeChoice(client, name, current, cls, *arguments, is_for_program)
     with HomeClientScope(client):
         code, files = described = choice.describe(checked_source(wanted.source))
-    functions = deployment.functions_of(cls).values()
-    if any(map(is_live, functions)):
-        feature_level.require(client, Feature.LIVE_QUERIES)
     if files is None:
         return described
     warn_of_loops(name, cls)
@@ -203,7 +198,7 @@ def describe(
         source == source_of(current) or deployment.is_outdated(current, code)
     )
     # For pinned runs, hosts will later import these files alongside a newer version.
-    if source and not is_known and any(map(is_pinned, functions)):
+    if source and not is_known and any(map(is_pinned, deployment.functions_of(cls).values())):
         # A trial import could not embed the island and would slow down every reload.
         if is_for_program:
             warn_of_unshared_models(name, source, files)

@@ -30,7 +30,6 @@ from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE
 from paxos_ray.machines.actors.schema.rows import checksum_of
 from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
 
@@ -94,10 +93,9 @@ class ActorReads:
         actor.has_failed_run = stored.has_failed_run
         actor.timers = unpack_timers(stored.timers)
         self._turns.cache.set_state(actor, stored.state)
-        if self._store.level >= Feature.CHECKED_STATES:
-            actor.checksum = checksum_of(stored.state, stored.timers)
-            if stored.state and not actor.was_loaded:
-                self._runs.note_open_run(actor, stored.run)
+        actor.checksum = checksum_of(stored.state, stored.timers)
+        if stored.state and not actor.was_loaded:
+            self._runs.note_open_run(actor, stored.run)
         # If only the state was evicted, the host still has the actor's run and its messages.
         if stored.run and not actor.was_loaded:
             actor.run = ActiveRun(stored.run)

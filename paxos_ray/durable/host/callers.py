@@ -52,7 +52,6 @@ from paxos_ray.durable.host.turns.turns import MAX_REPLY_BYTES, Turns
 from paxos_ray.machines.actors.schema.answers import RepliesPage
 from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.rows import named
-from paxos_ray.machines.level import Feature
 
 CALLER_IDLE_S: Final = 60.0
 """How long a caller can be silent before it is dropped from memory."""
@@ -330,7 +329,7 @@ class Callers:
         self._marks_to_store = {}
         for stream in streams:
             frees_replies = stream.stored_mark < min(stream.mark, stream.last_stored)
-            if stream.loaded and self._store.level >= Feature.RECEIPTS:
+            if stream.loaded:
                 stream.is_receipt_due = _receipt_frees_replies(stream)
                 frees_replies |= stream.is_receipt_due
             # Another commit would delay the release of a draining slot.

@@ -24,7 +24,6 @@ from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.rows import KEYED_MARK, NO_CALLER, Mail, checksum_of_mail
 from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, SIGNAL_RUN
-from paxos_ray.machines.level import Feature
 
 
 class SlotMail:
@@ -83,10 +82,9 @@ class SlotMail:
         turns = self._turns
         slot.cursor = number
         # `SlotReads` explains why it is enough to check the latest and the keyed messages.
-        if self._store.level >= Feature.CHECKED_STATES:
-            slot.unchecked_mail = number, mail
-            if KEYED_MARK in mail.id:
-                self._store.note_read(slot, ("message", number), checksum_of_mail(mail))
+        slot.unchecked_mail = number, mail
+        if KEYED_MARK in mail.id:
+            self._store.note_read(slot, ("message", number), checksum_of_mail(mail))
         turn = Turn(
             TurnKind.RUN_MESSAGE if mail.method in FOR_RUNS else TurnKind.MESSAGE,
             turns.cache.get(slot, mail.key, turns.now),

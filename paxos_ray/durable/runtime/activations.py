@@ -222,7 +222,6 @@ class Activations:
         loaded: LoadedRun = turn.instance.loaded
         execution = loaded.execution
         with loaded.active(turn):
-            execution.attempts.level = self._runner.level()
             # The turn may itself be a message for the run, such as a signal or a cancellation. The
             # host may have added pending signals and offers so that one activation handles them
             # all.
@@ -270,7 +269,6 @@ class Activations:
             self._replay_journal(turn, history, loaded)
 
     def _replay_journal(self, turn: Turn, history: History, loaded: LoadedRun) -> None:
-        loaded.execution.attempts.level = self._runner.level()
         replay = CheckedReplay(turn, history, loaded, self._runner_of, self.needs_import)
         replay.complete(self._runner.now_ms())
 
@@ -391,7 +389,7 @@ class Activations:
 
         The simulator generates its own seeds.
         """
-        return journal.seed_for(journal.version_at(self._runner.level()), secrets.token_hex(16))
+        return journal.seed_for(journal.VERSION, secrets.token_hex(16))
 
     def _load(self, turn: Turn, history: History, runner: WorkflowRunner) -> LoadedRun:
         """Load a run for replay. A test island returns one that records what the method does."""

@@ -417,7 +417,6 @@ class HostService:
     def _flush(self) -> None:
         if self._has_joined:
             with self._lock:
-                self.host.store.level = self._client.level
                 self.host.store.is_distant = self._client.link.round_trip_s >= DISTANT_S
                 self.host.flush(real_time.monotonic())
                 self._workers.wake()

@@ -8,7 +8,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
@@ -24,7 +23,6 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import QueryMethod, Store, query_of
 from paxos_ray.machines.actors.schema.source_rows import Piece, UploadedPiece, children_of
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import StorageError
@@ -39,9 +37,8 @@ def upload(client: Client, name: str, files: SourceFiles) -> None:
     """Upload the pieces that the group `name` is missing. The group does not have to exist yet.
 
     Call this before each attempt to deploy the files: the deployment raises `AlreadyDeployed` if
-    some are gone by then. Raises `UpgradeNeeded`, `IslandFull`, `IslandHeld` or an outage error.
+    some are gone by then. Raises `IslandFull`, `IslandHeld` or an outage error.
     """
-    feature_level.require(client, Feature.SOURCE)
     for rows in _entries(files.tree, _missing(client, name, files.tree)):
         client.write((REGISTRY, "upload", (name, rows))).result(TIMEOUT_S)
 

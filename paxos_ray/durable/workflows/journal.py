@@ -8,7 +8,6 @@ from typing import Final, NamedTuple, Self
 
 from paxos_ray.durable.code.function_origins import PackedOrigin
 from paxos_ray.machines.actors.schema.step_rows import name_in as name_in
-from paxos_ray.machines.level import Feature
 
 
 class Version:
@@ -216,11 +215,6 @@ class OutputRow(NamedTuple):
     def pack(self) -> bytes:
         """Serialize the row for storage."""
         return pickle.dumps(tuple(self), 5)
-
-
-def version_at(level: int) -> int:
-    """Return the version for new journals at the given feature level."""
-    return VERSION if level >= Feature.JOURNALS_4 else 3
 
 
 def seed_for(version: int, random_hex: str) -> str:

@@ -185,7 +185,7 @@ class RunStarter(NamedTuple):
         if len(payload) > MESSAGE_BYTES:
             loan = await waiter.lend(self.method, payload)
             with ending_on_error(loan):  # only now is the client sure to know the feature level
-                sharing = RunName(self.group, self.key, id).sharing(client, payload)
+                sharing = RunName(self.group, self.key, id).sharing(payload)
             payload = placeholder(loan.content, is_call=True)
         size = len(payload)  # must be the same in a replay, with or without tracing
         if API in sys.modules:

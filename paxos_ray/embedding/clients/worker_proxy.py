@@ -30,7 +30,7 @@ from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.lines.line import Line
 from paxos_ray.local.server import Done
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.pickling.user_modules import worker_scripts
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked, StorageError
@@ -92,8 +92,8 @@ class WorkerProxy(OwnerProxy):
         link.target = target
         self.client = Client(link)
         self.client.is_folder_client = True
-        # Every worker that accepts clients supports this feature.
-        self.client.level = Feature.NAMED_FIELDS
+        # Every worker that accepts clients is at this level or above.
+        self.client.level = OLDEST_SERVED
         self.clients = [self.client]
         self._loop.call_soon_threadsafe(spawn, self._stay_connected())
 

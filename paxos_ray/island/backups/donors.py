@@ -18,7 +18,6 @@ from paxos_ray.coordinator.relaying.members import Member, look_up
 from paxos_ray.core.position import Position
 from paxos_ray.island.backups.state_copy import ANSWER_TIMEOUT_S, Snapshot
 from paxos_ray.island.control import RETRY_DELAY_S, Control
-from paxos_ray.machines.level import Feature
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.transport.part_calls import PartCalls
@@ -44,10 +43,8 @@ class RayDonor:
 
     def parts(self) -> Iterator[CopyPart]:
         """See `Donor.parts`."""
-        introduction = self._member.citizen.introduce.remote(None).get(ANSWER_TIMEOUT_S)
-        if introduction.level >= Feature.ERASURE:
-            donor = self._member.citizen
-            await_erasures(lambda request: donor.request(request).get(ANSWER_TIMEOUT_S))
+        donor = self._member.citizen
+        await_erasures(lambda request: donor.request(request).get(ANSWER_TIMEOUT_S))
         return self._fetcher.parts()
 
     def snapshot(self, report_bytes: Callable[[int], None]) -> Snapshot:

@@ -3,8 +3,7 @@
 A caller identifies an operation by its method, as in `query_of(group, Store.run, key, id, False)`,
 so the arguments and the result have that method's types. The call itself is a plain `Operation`,
 because the log accepts only plain values. A change's keyword-only arguments become its named fields
-(see `method_spec`). Callers always use the current forms, regardless of the island's feature level,
-and their client translates them when necessary (see `old_forms`).
+(see `method_spec`).
 """
 
 from __future__ import annotations
@@ -12,11 +11,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar, cast
 
-from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.operations import REGISTRY, Operation, qualified, split_fields, without_key
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -120,12 +117,12 @@ def enclosed_in(operation: Operation) -> Operation | None:
 
 
 def level_of(change: Operation) -> int:
-    """Return the lowest feature level that accepts any form of a change.
+    """Return the lowest feature level that accepts a change.
 
     Queries require no level. A citizen serves a query if its own release has the method, and raises
     `UnknownMethod` otherwise.
     """
-    _, method, arguments = change = without_key(for_level(change, OLDEST_SERVED))
+    _, method, arguments = change = without_key(change)
     spec = _SPECS[method]
     levels = [spec.since]
     if spec.fields:

@@ -25,7 +25,6 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.actors.calls import ChangeMethod, Store, StoreReader, change_of, wire_name
-from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import CommitResult, LoadedActor
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.limit_rows import Refusals
@@ -33,7 +32,7 @@ from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail
 from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING, RunKey, RunRow, run_rows
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import InvalidClass, TooManyMessages
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.operations import (
     SEED_BYTES,
     Operation,
@@ -86,7 +85,7 @@ class ActorIsland:
         # Unlike for host requests, the store prefetches no rows for this kind of request. This
         # matters to a `StoredTwin`, which consumes a random number on each file read.
         self._states = [("state", key) for key in ledger.history]
-        self.append(encode_raise(Feature.STATE_FILE, ()))
+        self.append(encode_raise(OLDEST_SERVED, ()))
         self.append(encode_clock(WALL_OFFSET_MS, bytes(SEED_BYTES)))
         self._session = Session(self)
 
@@ -204,17 +203,12 @@ class Session:
         self.name = island.append(encode_open(_NEVER_MS)).position
         self._applied = 0
 
-    def apply(self, operation: Operation, highest_level: int = LEVEL) -> Any:
-        """Apply an operation now and return its result or raise its error.
-
-        The operation is sent in a form that a process at `highest_level` supports.
-        """
-        level = min(self._island.replica.level, highest_level)
-        sent = for_level(operation, level)  # as a client does
-        body = encode_batch(self.name, self._applied + 1, self._applied, [sent])
+    def apply(self, operation: Operation) -> Any:
+        """Apply an operation now and return its result or raise its error."""
+        body = encode_batch(self.name, self._applied + 1, self._applied, [operation])
         self._applied += 1
         result = value_of(self._island.append(body, operation).replies[0])
-        self._island.note(*sent[1:], "->", result)
+        self._island.note(*operation[1:], "->", result)
         _, method, arguments = operation
         if method == wire_name(Store.commit_turns):
             self._check_commit(arguments, result)
@@ -258,8 +252,6 @@ class Process:
     def __init__(self, island: ActorIsland, name: str) -> None:
         self.island, self.name, self.clock = island, name, island.clock
         self.alive = True
-        self.highest_level = LEVEL
-        """The highest feature level that the process's release supports."""
         self._backlog: list[tuple[Callable[..., object], tuple[Any, ...]]] | None = None
         self._session = Session(island)
         self._written_ms = self._answered_ms = 0  # writes and their responses stay in order
@@ -308,7 +300,7 @@ class Process:
         result, error = None, None
         if not ends or self.island.random.random() < 0.5:
             try:
-                result = self._session.apply(operation, self.highest_level)
+                result = self._session.apply(operation)
             except TooManyMessages as refusal:
                 error = refusal
         if ends:

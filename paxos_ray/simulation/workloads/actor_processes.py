@@ -30,7 +30,6 @@ from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.simulation.workloads.actor_collections import CollectionTurn
 from paxos_ray.simulation.workloads.actor_island import ActorIsland, Process
@@ -64,9 +63,7 @@ class HostProcess(Process):
 
     @property
     def event_keys(self) -> tuple[str | None, ...]:
-        """The event keys that a host of this release watches."""
-        if self.highest_level < Feature.EARLY_ACTIVATIONS:
-            return None, self.name
+        """The event keys that the host watches."""
         return None, self.name, new_actors_of(self.name)
 
     def kill(self) -> None:

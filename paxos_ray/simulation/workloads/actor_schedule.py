@@ -93,7 +93,7 @@ class ActorSchedule:
     """If set, the schedule stops after about this many entries, without settling."""
 
     upgrade_ms: int | None = None
-    """Until this time, the island stays at the first feature level with state files."""
+    """Until this time, the island stays at the feature level `OLDEST_SERVED`."""
 
     def __init__(self, seed: int, note: Callable[[str], None] | None = None) -> None:
         self.seed = seed
@@ -153,8 +153,6 @@ class ActorSchedule:
             self._island.ask(Store.summary)["runs"].values()
         )
         self._island.raise_level()
-        for each in self._hosts.values():
-            each.host.store.level = self._island.replica.level
 
     def _run_until(self, last_entry: int) -> None:
         for now in range(FAULTS_MS):

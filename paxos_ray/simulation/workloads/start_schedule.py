@@ -2,8 +2,7 @@
 
 A host activates a new run early if it has read that the group has no such limit. In this workload,
 a limit, rate, tenant bound or stop often arrives between that read and the host's commit, forcing
-the store to overrule the host. Some hosts run the release before early activations: they stay at
-its feature level and send operations in its format. Slots move between both kinds of hosts.
+the store to overrule the host.
 """
 
 from __future__ import annotations
@@ -14,15 +13,13 @@ from typing import Final
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Bounds, share_of
-from paxos_ray.machines.level import Feature
 from paxos_ray.simulation.workloads.actor_ledger import CALL, QUERY
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS, FAULTS_MS
 from paxos_ray.simulation.workloads.admission_schedule import TENANTS, AdmissionSchedule
 from paxos_ray.simulation.workloads.workflow_methods import Code
-from paxos_ray.simulation.workloads.workflow_processes import WAYS, WorkflowCaller, WorkflowHost
+from paxos_ray.simulation.workloads.workflow_processes import WAYS, WorkflowCaller
 from paxos_ray.simulation.workloads.workflow_schedule import ORDERS
 
-_OLDER_SHARE: Final = 0.3  # the fraction of hosts on the older release
 _FIRST_MS: Final = 100  # by then, the first hosts usually have their slots
 _LAST_MS: Final = 500
 _PERIOD_MS: Final = 50
@@ -46,14 +43,6 @@ class StartSchedule(AdmissionSchedule):
         return (
             super()._code_of(version)._replace(is_pinned=self._is_pinned, is_brief=self._is_brief)
         )
-
-    def _new_host(self, id: str, version: int) -> WorkflowHost:
-        host = super()._new_host(id, version)
-        if self._random.random() < _OLDER_SHARE:
-            self._ledger.counts["older host"] += 1
-            host.highest_level = Feature.EARLY_ACTIVATIONS - 1
-            host.host.store.level = host.highest_level
-        return host
 
     def _plan(self) -> None:
         random = self._random

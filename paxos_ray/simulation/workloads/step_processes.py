@@ -20,7 +20,6 @@ from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Step
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptView
-from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation.workloads.actor_island import Process
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, WALL_OFFSET_MS
 from paxos_ray.simulation.workloads.coroutines import ask, drive, sleep, until
@@ -140,7 +139,7 @@ class StepActor(Process):
                 raise Violation(OUTCOMES, f"the process of {self.job.name} outlasts its outcome")
             if not reports.entries:
                 await self._has_entries.wait(self)
-            answer = await ask(self, reports.next(LEVEL))
+            answer = await ask(self, reports.next())
             reports.answer(answer, WALL_OFFSET_MS + self.clock.now)
 
 

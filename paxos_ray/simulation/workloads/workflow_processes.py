@@ -40,7 +40,6 @@ from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
 from paxos_ray.machines.errors import UnknownObject
-from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, RECEIPTS, WALL_OFFSET_MS
 from paxos_ray.simulation.workloads.actor_processes import KEY_TTL_MS, CallerProcess, HostProcess
 from paxos_ray.simulation.workloads.coroutines import ask, drive
@@ -114,7 +113,6 @@ class WorkflowHost(HostProcess):
         self._code_of = code_of
         self._has_long_steps = bool(code_of(version).long_steps)
         self._processes = RayClient(ray, self)
-        self.host.store.level = island.replica.level
         self._steps = self.host.turns.runs.steps
         self._activations = SimulatedActivations(
             island, runner, earlier_runner, settings.cache_bytes
@@ -184,10 +182,7 @@ class WorkflowHost(HostProcess):
         self._replayed.clear()
         island = self.island
         if turn.run is not None and turn.run.early is not None:
-            island.ledger.early.add((turn.actor.key, turn.run_id))
             island.ledger.on_early(turn.actor.key)
-        elif self.highest_level < LEVEL and (turn.actor.key, turn.run_id) in island.ledger.early:
-            island.ledger.counts["older host goes on with an early run"] += 1
         outcome = self._activations.run(turn)
         if (update := outcome.run) is not None:
             entries = [Entry.unpack(each).kind for each in update.entries]

@@ -9,7 +9,7 @@ import pytest
 
 from paxos_ray import StorageError
 from paxos_ray.citizen import incoming_copy
-from paxos_ray.citizen.snapshots import installer, pages, rows
+from paxos_ray.citizen.snapshots import installer, rows
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.client.interfaces import NoAnswer, ProcessEnded
 from paxos_ray.storage import page_copy, page_source
@@ -298,23 +298,3 @@ def test_a_donor_with_an_outdated_index_sends_rows(join, caplog):
                 raw.write(page)
     join.run(expected=expected)
     assert "its index does not fit its rows" in caplog.text
-
-
-def test_a_receiver_of_0_14_gets_no_further_pages_until_the_pause_is_over(join, monkeypatch):
-    monkeypatch.setattr(pages, "PART_INTERVAL_S", 3_600)
-    paced = pages.PacedPages(join.donor.read_pages)
-    first = paced.read(PageRequest(paced.read(PageRequest()).ticket))
-    assert first.pieces
-    for _ in range(3):
-        assert paced.read(PageRequest(first.ticket)) == first._replace(pieces=[])
-    pause_ends, _ = paced._pauses[first.ticket]
-    pause_ends.at = 0.0
-    assert paced.read(PageRequest(first.ticket)).next_page == 2 * first.next_page
-
-
-def test_a_paced_copy_is_whole(join, monkeypatch):
-    monkeypatch.setattr(pages, "PART_INTERVAL_S", 0.005)
-    monkeypatch.setattr(pages, "_POLL_INTERVAL_S", 0.002)
-    join.donor.read_pages = pages.PacedPages(join.donor.read_pages).read
-    join.run()
-    assert not join.row_bytes

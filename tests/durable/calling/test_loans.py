@@ -6,7 +6,6 @@ import pytest
 
 from paxos_ray.client.response import Response
 from paxos_ray.machines.errors import TooLarge
-from paxos_ray.machines.level import Feature
 from paxos_ray.wire.errors import OutcomeUnknown, TimedOut, UpgradeNeeded, ValueLost
 from paxos_ray.wire.large_values import Content
 from tests.durable.calling.copies import private_copy
@@ -45,13 +44,6 @@ def test_a_placeholder_names_its_value_unless_a_later_release_has_stored_that():
     assert large_values.placeholder(CONTENT) == large_values.placeholder(CONTENT, is_call=False)
     with pytest.raises(UpgradeNeeded, match="newer release"):
         large_values.readable(["a later format"])
-
-
-@pytest.mark.parametrize(("level", "shares"), [(-1, False), (0, True), (1, True)])
-def test_a_run_shares_values_from_its_level_on(monkeypatch, level, shares):
-    monkeypatch.setattr(large_values, "stored_keys", lambda _: ["key"])
-    client = Mock(level=Feature.DEPENDENT_RUNS + level)
-    assert (RUN.sharing(client, b"") is not None) is shares
 
 
 @pytest.mark.parametrize(("patience_s", "is_lost"), [(0, False), (1_000, True)])

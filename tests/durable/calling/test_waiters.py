@@ -66,8 +66,6 @@ def run(waiter):
 
 def test_a_change_is_sent_only_if_the_island_has_its_level(waiter, run, client):
     assert (run(waiter.ask(QUERY)), run(waiter.write(CHANGE))) == ("read", "write")
-    assert run(waiter.has_level(client.level)) is True
-    assert run(waiter.has_level(client.level + 1)) is False
     client.level -= 1
     with pytest.raises(UpgradeNeeded):
         run(waiter.write(CHANGE))

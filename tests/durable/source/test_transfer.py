@@ -225,9 +225,3 @@ def test_only_a_download_waits_for_an_island_that_is_away(store):
         with mock.patch.object(transfer, "with_patience", wraps=transfer.with_patience) as wait:
             read(store.client, NAME, ONE.digest)
         assert {call.args[1] for call in wait.call_args_list} == {is_patient}
-
-
-def test_an_upload_asks_for_its_feature_level_first(store):
-    with mock.patch.object(transfer.feature_level, "require") as require:
-        store.upload(ONE)
-    require.assert_called_once_with(store.client, Feature.SOURCE)

@@ -106,7 +106,7 @@ def test_each_host_is_recorded_once(island, jobs):
 
 
 def test_attempts_of_an_earlier_release_are_not_ascribed_to_another_host(island, jobs, monkeypatch):
-    monkeypatch.setattr(journal, "version_at", lambda _: 2)
+    monkeypatch.setattr(journal, "VERSION", 2)
     forget = partial(monkeypatch.setattr, Process, "pack", lambda _: None)
     run = count_in_two_hosts(island, jobs, forget)
     assert pids(run) == [1, 1, None, None, None, None]

@@ -7,12 +7,12 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines.actors.calls import Store, change_of, level_of, query_of
-from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.starts import for_parent, is_start, recipient_of, unwrapped
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import sends_to_code, with_key
 from paxos_ray.machines.values.plain_pickle import dumps, loads
+from tests.machines.actors.methods.old_callers import for_level
 
 PACKAGE = Path(paxos_ray.__file__).parent
 PARENT = Parent("orders", "sp", "parent", is_cleanup=False)
@@ -71,45 +71,13 @@ def test_a_start_has_its_envelopes_in_the_released_order(level):
     ("method", "arguments", "fields", "level"),
     [
         (Store.start_run, START, {}, Feature.WORKFLOWS),
-        (Store.start_run, START, {"large_value": ("d", "r"), "parent": PARENT}, Feature.FAMILIES),
-        (
-            Store.start_run,
-            START,
-            {"parent": PARENT, "in_parents_place": True},
-            Feature.SHARED_PLACES,
-        ),
-        (Store.commit_turns, ("host", []), {}, Feature.DURABLE_ACTORS),
-        (Store.retry_run, RUN, {"keeps_version": True}, Feature.DEPENDENT_RUNS),
-        (Store.change_listed, (*RUN, (), "actors.delete_run", RUN), {}, Feature.DEPENDENT_RUNS),
+        (Store.start_run, START, {"parent": PARENT}, Feature.NAMED_FIELDS),
+        (Store.start_run, START, {"parent": PARENT, "joins": True}, Feature.JOINED_STARTS),
+        (Store.keep_value, (*RUN, "d", "r", "actors.ask_run", ()), {}, Feature.REPLIES),
     ],
 )
-def test_a_change_needs_only_the_level_of_its_oldest_form(method, arguments, fields, level):
+def test_a_change_needs_the_level_of_its_newest_part(method, arguments, fields, level):
     assert level_of(change_of("jobs", method, *arguments, **fields)) == level
-
-
-def test_a_field_without_an_old_form_is_not_dropped_and_needs_its_level(monkeypatch):
-    fields = Store.changes["start_run"].fields
-    monkeypatch.setitem(fields, "later", fields["holder"]._replace(since=99))
-    start = change_of("jobs", Store.start_run, *START, holder="h", later="value")
-    assert for_level(start, Feature.DEPENDENT_RUNS) == start
-    assert level_of(start) == 99
-
-
-@pytest.mark.parametrize("level", [17, 18])
-def test_a_change_of_a_listed_run_keeps_its_idempotency_key(level):
-    listed = change_of("jobs", Store.change_listed, *RUN, (), "actors.delete_run", RUN)
-    key = "key", 1, b"digest"
-    assert for_level(with_key(listed, *key), level) == with_key(for_level(listed, level), *key)
-
-
-def test_the_messages_of_a_commit_are_translated_with_it():
-    message = for_parent(PARENT, change_of("jobs", Store.deliver, "sa", "work", b"", 0, 0))
-    old = "jobs", "actors.for_parent", (tuple(PARENT), "actors.deliver", ("sa", "work", b"", 0, 0))
-    commit = change_of("jobs", Store.commit_turns, "host", [], messages=[(0, *message, 0, 1)])
-    assert for_level(commit, 18)[1:] == (
-        "actors.commit",
-        ("host", [], [], [], [], [], [(0, *old, 0, 1)], [], []),
-    )
 
 
 def test_a_commit_is_known_to_run_the_code_of_an_object_in_either_form():

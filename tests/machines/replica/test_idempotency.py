@@ -209,15 +209,12 @@ def test_hosts_learn_whether_a_stored_island_has_room_for_a_key(
     store = Store(shop)
     store.deploy(hosts=1)
 
-    def answers() -> list[Any]:
-        return [store.fetch(kind, "key") for kind in ("result", "result or quota")]
-
-    assert answers() == [False, False]
+    assert store.fetch("result or quota", "key") is False
     shop.log.append(encode_stored(True))
-    assert answers() == [True, True]
+    assert store.fetch("result or quota", "key") is True
     shop.send(("", "set_quota", (1,)))
     shop.log.append(encode_full(1, True))
-    assert answers() == [False, None]
+    assert store.fetch("result or quota", "key") is None
 
 
 def test_below_its_level_the_log_cannot_say_that_an_island_is_stored() -> None:

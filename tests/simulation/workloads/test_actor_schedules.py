@@ -16,7 +16,6 @@ from paxos_ray.durable.data.protocol import HostResponse, Request
 from paxos_ray.durable.host.callers import CALLER_IDLE_S
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.hosted_code import HostedCode
-from paxos_ray.machines.level import LEVEL
 from paxos_ray.simulation import Tally, Workload, record_schedule, run_schedule, shrink
 from paxos_ray.simulation.workloads import actor_schedule
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS, RATES, ActorSchedule
@@ -59,7 +58,6 @@ def test_schedules_hold_if_each_call_counts_as_long(monkeypatch: pytest.MonkeyPa
     flush = Host.flush
 
     def with_receipts(host: Host, now: float) -> None:
-        host.store.level = LEVEL
         host._callers._store_marks()
         flush(host, now)
 

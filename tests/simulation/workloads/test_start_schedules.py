@@ -19,7 +19,6 @@ def test_a_few_schedules_hold_and_have_each_kind_of_start() -> None:
         "start confirmed before its activation",
         "start overruled with its activation",
         "start overruled before its activation",
-        "older host goes on with an early run",
     ]
     assert [name for name in wanted if not tally.deeds[name]] == []
 

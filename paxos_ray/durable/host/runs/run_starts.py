@@ -27,7 +27,6 @@ from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import LoadedStart
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.run_rows import QUEUED, UNKNOWN_RUN, RunPage
-from paxos_ray.machines.level import Feature
 
 
 class RunStarts:
@@ -61,8 +60,7 @@ class RunStarts:
 
     def can_look_ahead(self, turn: Turn) -> bool:
         """Return whether a turn's run can be looked up together with its actor's state."""
-        is_start = turn.method in self._workflows and turn.keyed is None
-        return is_start and self._store.level >= Feature.FEWER_READS
+        return turn.method in self._workflows and turn.keyed is None
 
     def look_up(self, turn: Turn) -> None:
         """Read the store's record of the run that a turn may start.

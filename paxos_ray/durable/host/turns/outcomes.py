@@ -44,7 +44,6 @@ from paxos_ray.machines.actors.schema.rows import (
     checksum_of,
 )
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRow
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""
@@ -119,8 +118,6 @@ class OutcomeRecorder:
         They check that its idempotency key was new, and whether its run had entries. See
         `SlotReads`.
         """
-        if self._store.level < Feature.CHECKED_STATES:
-            return
         loaded = turn.actor.slot.batches[-1].loaded
         if turn.keyed is not None and turn.key_checked and outcome.error is None:
             loaded["result", turn.keyed.key] = checksum_of(turn.keyed.digest)

@@ -24,7 +24,6 @@ from paxos_ray.machines.actors.schema.step_rows import (
     Callee,
     digest_in,
 )
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 _CALLEES_PER_NOTE: Final = 200
@@ -86,27 +85,24 @@ class AttemptReports:
         self._has_room_elsewhere = has_room_elsewhere
         self._attempt.drain_ms = deadline_ms
 
-    def notes_callees(self, level: int) -> bool:
+    def notes_callees(self) -> bool:
         """Return whether the store must know what the attempt waits for (rule "undo waits")."""
-        return level >= Feature.DETACHED_CALLEES and not self._attempt.step.options.undo
+        return not self._attempt.step.options.undo
 
-    def has_new_callees(self, level: int) -> bool:
+    def has_new_callees(self) -> bool:
         """Return whether the attempt waits for a run or actor that is not yet reported."""
         callees = self._attempt.callees.copy().values()
-        return self.notes_callees(level) and not self.noted_callees.issuperset(callees)
+        return self.notes_callees() and not self.noted_callees.issuperset(callees)
 
-    def next(self, level: int) -> StoreCall[Fields | None]:
-        """Return the next report, or a query if there is nothing to report.
-
-        `level` is the island's feature level.
-        """
+    def next(self) -> StoreCall[Fields | None]:
+        """Return the next report, or a query if there is nothing to report."""
         self._has_progress = False
         if self.must_confirm_erasure and not self.entries:  # entries may predate the erasure
             return change_of(self._group, Store.confirm_erasure, self._name)
         if self._attempt.drain_ms is not None and not self._is_drain_noted:
             self._is_drain_noted = True
             return change_of(self._group, Store.note_drain, self._name, self._claimant)
-        if not self._ready_entries and (note := self._next_note(level)) is not None:
+        if not self._ready_entries and (note := self._next_note()) is not None:
             return note
         if not self._ready_entries:
             return query_of(self._group, Store.attempt, self._name)
@@ -164,13 +160,13 @@ class AttemptReports:
         elif has_checkpoint:
             attempt.note_saved()
 
-    def _next_note(self, level: int) -> Change[Fields | None] | None:
+    def _next_note(self) -> Change[Fields | None] | None:
         """Return the operation that reports changed callees, if there are any.
 
         It is sent before the pending entries because the store accepts nothing after the outcome.
         """
         entries = len(self.entries)  # read first, since the function may be adding to both
-        callees = set(self._attempt.callees.copy().values() if self.notes_callees(level) else ())
+        callees = set(self._attempt.callees.copy().values() if self.notes_callees() else ())
         added = sorted(callees - self.noted_callees)
         ended = sorted(self.noted_callees - callees)
         is_complete = max(len(added), len(ended)) <= _CALLEES_PER_NOTE

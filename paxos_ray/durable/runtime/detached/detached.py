@@ -226,7 +226,7 @@ class AttemptProcess:
     def _on_callee(self, callee: Callee) -> None:
         """Report that the function waits for a run or call, which an undo must also wait for."""
         is_new = callee not in self._reports.noted_callees
-        if is_new and self._reports.notes_callees(self._client.level):
+        if is_new and self._reports.notes_callees():
             self._loop.call_soon_threadsafe(self._has_news.set)
 
     # -- in the client's event loop -------------------------------------------------------------
@@ -262,10 +262,10 @@ class AttemptProcess:
             while not reports.must_end:
                 self._has_news.clear()
                 has_report = reports.entries or reports.must_confirm_erasure
-                if not (has_report or reports.has_new_callees(self._client.level)):
+                if not (has_report or reports.has_new_callees()):
                     with suppress(TimeoutError):
                         await asyncio.wait_for(self._has_news.wait(), self._poll_s)
-                answer = await ask_island(self._client, reports.next(self._client.level))
+                answer = await ask_island(self._client, reports.next())
                 reports.answer(answer, self._client.link.hosts.now_ms())
         finally:
             waits.cancel()

@@ -135,7 +135,6 @@ class CheckedReplay:
         turn.timed_from = real_time.monotonic()
         copy = LoadedRun(runner, turn, self._history.entries[0])
         execution = copy.execution
-        execution.attempts.level = first.attempts.level
         if is_recording:
             execution.reads_functions = execution.reads_contents = True
         if first.arguments.is_unsure:

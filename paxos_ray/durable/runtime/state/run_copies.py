@@ -135,7 +135,6 @@ class RunCopies:
 
         if loaded.guard:
             check_guard(loaded.guard, reads_files=True)
-        loaded.execution.attempts.level = self._runner.level()
         CheckedReplay(replay, history, loaded, runner_of, self._needs_import).complete(None)
         if loaded.guard:
             check_guard(loaded.guard, reads_files=False)

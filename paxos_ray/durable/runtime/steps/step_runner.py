@@ -65,7 +65,6 @@ from paxos_ray.handles.methods import Method
 from paxos_ray.handles.step_grants import step_grants
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.context import current_context
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.changed_classes import receiver
 
 SIGNAL_WAIT_S: Final = 5.0
@@ -200,12 +199,11 @@ class StepRunner:
 
     def _give_up_children(self, undo: Attempt) -> None:
         """Keep handlers and filters from retrying the children whose work this step may undo."""
-        if self._runner.level() >= Feature.DEPENDENT_RUNS:
-            operation = change_of(
-                self._runner.name, Store.give_up_children, undo.actor.key, undo.run_id
-            )
-            writing = ask_island(self._client, operation)
-            Context().run(asyncio.run_coroutine_threadsafe, writing, shared_loop()).result()
+        operation = change_of(
+            self._runner.name, Store.give_up_children, undo.actor.key, undo.run_id
+        )
+        writing = ask_island(self._client, operation)
+        Context().run(asyncio.run_coroutine_threadsafe, writing, shared_loop()).result()
 
     def _store_result(self, attempt: Attempt, entry: Entry) -> Entry:
         """Store a result as a large value and return a placeholder entry or a failure."""

@@ -21,7 +21,6 @@ from paxos_ray.durable.workflows.steps import Attempt, DetachedCallees, Event, S
 from paxos_ray.machines.actors.schema.holders import STEP
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.step_rows import CLEAR, END, RESET, SAVE, StepOrder
-from paxos_ray.machines.level import OLDEST_SERVED, Feature
 
 
 class StepAttempts:
@@ -31,8 +30,6 @@ class StepAttempts:
         self._undos = undos
         self._queued = queued
         self._detached_callees: DetachedCallees | None = None
-        self.level = OLDEST_SERVED
-        """The island's feature level."""
         self.under_way = 0
         """The number of attempts that have no outcome yet."""
         self.recorded: dict[str, int] = {}
@@ -197,7 +194,7 @@ class StepAttempts:
         step.attempt = Attempt(step, step.begun)
         if step.options.undo:
             step.attempt.awaited = self._undos.awaited()
-            if self._ever_detached and self.level >= Feature.DETACHED_CALLEES:
+            if self._ever_detached:
                 self._detached_callees = self._detached_callees or DetachedCallees()
                 step.attempt.detached_callees = self._detached_callees
                 step.attempt.awaited.append(self._detached_callees.open)

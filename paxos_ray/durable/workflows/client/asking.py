@@ -163,7 +163,7 @@ class Asking:
             reply = await self._write(request, reference, loan.content)
         finally:
             loan.end()
-        if (sharing := self._run.sharing(self._client, packed)) is not None:
+        if (sharing := self._run.sharing(packed)) is not None:
             await self._waiter.write(sharing)
         return reply
 

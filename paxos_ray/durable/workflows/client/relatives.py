@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from itertools import starmap
 from sys import maxsize
 from typing import Final, NamedTuple
@@ -11,7 +10,6 @@ from paxos_ray.durable.workflows.reports import RunStatus, status_of
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RunDependencies
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage
-from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -55,11 +53,8 @@ async def read_family(ask: AsyncStoreReader, key: str, id: str, most: int = maxs
         cursor = page.cursor
         most -= PAGE_ENTRIES
     parent = None if page.parent is None else _relative(*page.parent)
-    family = Family(parent, children, page.total, page.cursor)
-    with suppress(UnknownMethod):  # citizens of release 0.13 do not have this query
-        (fields,) = await ask(Store.run_dependencies, [(key, id)])
-        family = family._replace(dependencies=RunDependencies(*fields))
-    return family
+    (dependencies,) = await ask(Store.run_dependencies, [(key, id)])
+    return Family(parent, children, page.total, page.cursor, RunDependencies(*dependencies))
 
 
 def _relative(group: str, record: Fields) -> Relative:

@@ -68,7 +68,7 @@ from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.actors.starts import recipient_of
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.level import OLDEST_SERVED, Feature
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -182,7 +182,7 @@ class RunRequests:
         Does nothing unless the status is a failure and the caller is another run's code. Returns
         whether the store was told.
         """
-        if status.state != FAILED or self._client.level < Feature.DEPENDENT_RUNS:
+        if status.state != FAILED:
             return False
         asking = self._asking_run() or self._owner
         if asking is None:
@@ -224,7 +224,7 @@ class RunRequests:
             await self._notify(SIGNAL_RUN, payload, key, name, compared, content=loan.content)
         finally:
             loan.end()
-        if (sharing := self._name.sharing(self._client, packed_value)) is not None:
+        if (sharing := self._name.sharing(packed_value)) is not None:
             await self._write(sharing)
 
     def _key_of_signal(
@@ -333,13 +333,10 @@ class RunRequests:
             if self._send_from_handler(message, sent):
                 return None
         if keep_version is None:  # only a manual retry moves a pinned run by default
-            is_automatic = current_context.get() is not None or is_in_step()
-            keep_version = is_automatic and await self._waiter.has_level(Feature.DEPENDENT_RUNS)
-        asking = None
-        if keep_version or self._asking_run() is not None:
-            # A new client may not know the level yet, and `_asking_run` returns None until it does.
-            await self._waiter.require(Feature.DEPENDENT_RUNS)
-            asking = self._asking_run() or self._asking_timer()
+            keep_version = current_context.get() is not None or is_in_step()
+        asking = self._asking_run()
+        if asking is None and keep_version:
+            asking = self._asking_timer()
         return await self._write(
             self._operation(
                 Store.retry_run, options=options, keeps_version=keep_version, asking=asking
@@ -433,8 +430,6 @@ class RunRequests:
         # The journal lists the idempotency keys kept for a retry, and is deleted with the run.
         record = RunRecord._make(await self._ask(Store.run, actor, id, with_reply=False))
         keys = await read_kept_keys(self._ask, record)
-        # An island that does not track run dependencies treats every deletion as forced.
-        force = force and await self._waiter.has_level(Feature.DEPENDENT_RUNS)
         deletion = self._operation(Store.delete_run, force=force, asking=self._asking_run())
         if await self._write(deletion) != (record.number, record.entries):
             return  # the run may have been retried since, and may still need the keys
@@ -450,13 +445,9 @@ class RunRequests:
         return ActorName(self._name.group, self._name.key)
 
     def _asking_run(self) -> Fields | None:
-        """Return the calling step's run as a plain `Parent` tuple.
-
-        Returns None outside a step, or below the feature level at which the store uses the caller's
-        identity.
-        """
+        """Return the calling step's run as a plain `Parent` tuple, or None outside a step."""
         step = calling_step()
-        if step is None or self._client.level < Feature.DEPENDENT_RUNS:
+        if step is None:
             return None
         parent = step._parent_on(self._client.island)
         return None if parent is None else tuple(parent)

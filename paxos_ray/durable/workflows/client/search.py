@@ -17,7 +17,6 @@ from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checke
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
-from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.checks import native, text
 from paxos_ray.wire.errors import InvalidArgument
@@ -72,13 +71,6 @@ def parse_tags(words: Iterable[str]) -> dict[str, str]:
         if tags.setdefault(name, value) != value:
             raise InvalidArgument(f"a run has only one value for the tag {short_repr(name)}")
     return tags
-
-
-def level_for(wanted: RunFilter) -> int:
-    """Return the feature level that `read_page` needs for a filter."""
-    if wanted.id or wanted.has_end:
-        return Feature.SEARCH_BY_END
-    return OLDEST_SERVED
 
 
 async def read_page(

@@ -136,10 +136,12 @@ class FetchMethods(StoreBase):
                 if (slots := self._hosts.view(host)) is None:
                     return None, 0
                 return HostView(slots, self.island.full()).plain(), 0
-        return self._fetch_other(request, left)
-
-    def _fetch_other(self, request: Fields, left: int) -> tuple[object, int]:
-        """Reject an unknown kind of request. `OldForms` adds kinds from earlier releases."""
+            case "state", str(key):  # for checks, which must read nothing ahead
+                if (found := self._states.get(key)) is None:
+                    return None, 0
+                run_id = self._runs.active(key)
+                size = ITEM_BYTES + len(key) + len(found.state) + len(found.timers)
+                return ((*found, run_id) if run_id else tuple(found)), size
         raise InvalidArguments("fetch: a request is malformed")
 
     def _fetch_actor(self, key: str) -> tuple[Fields | None, int]:

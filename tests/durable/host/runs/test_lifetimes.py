@@ -294,7 +294,7 @@ def test_the_child_of_a_parent_that_waits_can_be_deleted_or_retired(island, shop
 def test_a_run_from_before_the_upgrade_keeps_its_keys(island, start, monkeypatch):
     outside.faults.add("paid")
     with monkeypatch.context() as patch:
-        patch.setattr("paxos_ray.durable.workflows.journal.version_at", lambda _: 1)
+        patch.setattr("paxos_ray.durable.workflows.journal.VERSION", 1)
         run = start("await step(lambda: (count(), note('paid')))")
         reaches(run, "failed")
     outside.faults.clear()

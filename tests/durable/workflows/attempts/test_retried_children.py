@@ -240,7 +240,7 @@ except asyncio.CancelledError: await options(run.result)
 def test_a_run_from_before_the_upgrade_keeps_its_attempts_but_its_retry_reaches_the_child(
     island, start, monkeypatch
 ):
-    monkeypatch.setattr(journal, "version_at", lambda _: 2)
+    monkeypatch.setattr(journal, "VERSION", 2)
     run = failed(island, start(family(WAITS[0], attempts=2)))
     assert outside.notes == ["pay"]
     run.retry()

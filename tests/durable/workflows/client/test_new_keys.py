@@ -145,7 +145,7 @@ def test_only_the_runs_that_the_method_starts_again_are_new(island, shops, start
 
 
 def test_the_first_journals_also_tell_which_calls_are_kept(start, caplog, monkeypatch):
-    monkeypatch.setattr("paxos_ray.durable.workflows.journal.version_at", lambda _: 1)
+    monkeypatch.setattr("paxos_ray.durable.workflows.journal.VERSION", 1)
     run = fail(start, ORDER.format(options=""))
     run.retry(from_step="reserve")
     assert "1 call of 'reserved' by the step reserve" in caplog.text

@@ -7,7 +7,6 @@ from typing import Any
 
 from paxos_ray.machines import Replica, encode_pass, encode_raise, value_of
 from paxos_ray.machines.actors.calls import Store, change_of
-from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.dependency_rows import RunDependencies
 from paxos_ray.machines.actors.schema.holders import holder_of_run
@@ -24,6 +23,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_clock, encode_full
 from tests.machines.actors.group import WALL_MS
+from tests.machines.actors.methods.old_callers import for_level
 from tests.machines.shop import Shop
 
 CODE = {

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from paxos_ray.machines.actors.calls import Store, change_of
-from paxos_ray.machines.actors.methods.old_forms import for_level
 from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import LEVEL, Feature
+from tests.machines.actors.methods.old_callers import for_level
 from tests.machines.actors.methods.played import Group
 from tests.machines.shop import Shop
 

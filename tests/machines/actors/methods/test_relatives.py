@@ -312,11 +312,11 @@ def test_a_step_retains_the_key_and_the_run_of_its_call(new_group, level):
     called = Run(group, "sa", id_of_keyed_run(key, bytes(16)))
     group.commit("sa", [called.row(COMPLETED)], results=[(key, 10, bytes(16), b"reply")])
     group.wait(5_000)
-    is_stored = group.fetch("result", key) == (bytes(16), b"reply")
+    is_stored = group.fetch("result or quota", key) == (bytes(16), b"reply")
     assert called.exists == is_stored == (level >= Feature.JOURNALS_2)
     parent.to(RUNNING, spent=(("jobs", key), (STEP, tag)))
     group.wait()
-    assert not called.exists and group.fetch("result", key) is True
+    assert not called.exists and group.fetch("result or quota", key) is True
 
 
 def test_a_step_that_has_let_go_retains_no_key_that_arrives_late(group, parent):

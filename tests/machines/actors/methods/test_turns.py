@@ -182,7 +182,10 @@ def test_the_status_has_the_declared_number_of_hosts(group):
     assert (group.summary("declared"), len(group.summary("hosts"))) == (3, 128)
 
 
-@pytest.mark.parametrize("kind", ["state", "items", "journal", "result", "mail", "replies"])
+@pytest.mark.parametrize(
+    "kind",
+    ["state and failure", "items", "journal and version", "result or quota", "mail", "replies"],
+)
 def test_an_answer_ends_after_a_megabyte(group, kind):
     large = bytes(10_000)
     slot = slot_of("sa")
@@ -197,10 +200,10 @@ def test_an_answer_ends_after_a_megabyte(group, kind):
         results=[("key", 1_000, bytes(16), large)],
     )
     request, count = {
-        "state": (("sa",), 102),
+        "state and failure": (("sa",), 102),
         "items": (("sa", 1, (0, "", "~", False, MIB)), 102),
-        "journal": (("sa", 1, "r", 0), 102),
-        "result": (("key",), 104),
+        "journal and version": (("sa", 1, "r", 0), 102),
+        "result or quota": (("key",), 104),
         "mail": ((slot, 0), 103),
         "replies": (("c", slot, 0), 102),
     }[kind]
@@ -284,14 +287,14 @@ def test_malformed_arguments_are_refused(group):
 @pytest.mark.parametrize(
     "asked",
     [
-        ("state", "sa"),
-        ("journal", "sa", 0, "r", 0),
-        ("journal", "sa", 1, "r", 0),
+        ("state and failure", "sa"),
+        ("journal and version", "sa", 0, "r", 0),
+        ("journal and version", "sa", 1, "r", 0),
         ("items", "sa", 0, (0, "", "~", False, 1)),
         ("epoch", 0),
         ("outdated", 0),
         ("replies", "ended", 0, 0),
-        ("result", "key"),
+        ("result or quota", "key"),
         ("view", "gone"),
         ("view", "jobs-1"),
     ],
