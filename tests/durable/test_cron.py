@@ -177,6 +177,7 @@ def test_a_host_can_lose_its_memory_at_each_commit(
 ):
     # Whether an early activation shares a commit depends on the threads, and this test counts them.
     monkeypatch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
+    monkeypatch.setattr(StoreClient, "load_admission", lambda _: None)
     rows_of = StoreClient._rows_of
     on_committed = StoreClient._on_committed
     left = 0

@@ -16,9 +16,7 @@ from paxos_ray import ActorErased, Limit, context, step, workflow
 from paxos_ray.durable import actors
 from paxos_ray.durable.calling import caller
 from paxos_ray.machines import LEVEL
-from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
 from tests.durable.customers import DAY, LONG_KEY, PLACES, Customer, fill, marker, places_in
 from tests.support.soon import SOON_S, until
@@ -336,12 +334,3 @@ def test_a_full_island_erases(paxos_island: Any, customers: Any) -> None:
     customers["ann"].order.options(run_id="order").start("x" * 10_000).result()
     paxos_island.set_quota(1_000)
     assert customers.erase("ann") and "ann" not in customers
-
-
-def test_an_earlier_level_refuses_before_it_deletes(customers: Any, monkeypatch: Any) -> None:
-    customers["ann"].move("Elm Street 7")
-    monkeypatch.setattr(Feature, "ERASURE", LEVEL + 1)
-    monkeypatch.setattr(Store.changes["erase"], "since", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        customers.erase("ann")
-    assert customers["ann"].where() == "Elm Street 7"

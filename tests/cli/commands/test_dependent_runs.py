@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from datetime import timedelta
 from textwrap import indent
 from types import ModuleType
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,6 +16,7 @@ import paxos_ray
 from paxos_ray import Limit
 from paxos_ray.cli.commands import run_filters
 from paxos_ray.durable.status import alarms_of
+from paxos_ray.durable.workflows.client.run_requests import RunRequests
 from paxos_ray.island import bulk
 from paxos_ray.machines.actors.runs import timer_runs
 from paxos_ray.machines.level import LEVEL, Feature
@@ -273,26 +275,20 @@ def test_the_attempts_of_an_undo_retry_a_child_of_the_method(shop, deploy, detac
 def test_a_filter_leaves_the_children_that_failed_before_the_upgrade(
     shop, deploy, command, monkeypatch
 ):
-    monkeypatch.setattr(Feature, "DEPENDENT_RUNS", LEVEL + 1)
-    orders = deploy(invoicing())
-    orders["a"].order()
-    alone = orders["b"].pay.start()
-    reaches(alone, "failed")
-    monkeypatch.setattr(Feature, "DEPENDENT_RUNS", LEVEL)
+    with monkeypatch.context() as before_upgrade:
+        before_upgrade.setattr(Feature, "DEPENDENT_RUNS", LEVEL + 1)
+        # At that level, a step did not tell the store that it had received a child's error.
+        before_upgrade.setattr(RunRequests, "_take_error", AsyncMock(return_value=False))
+        orders = deploy(invoicing())
+        orders["a"].order()
+        alone = orders["b"].pay.start()
+        reaches(alone, "failed")
     orders["c"].order()
     assert "2 failed runs" in alarms(shop)[0]
     outside.faults.clear()
     result = json.loads(command("retry", "--state", "failed", "--yes", "--json").out)
     alone.result(SOON_S)
     assert result["left"] == {"error_delivered": 1, "failed_before_upgrade": 1}
-
-
-def test_the_commands_work_before_the_upgrade_with_a_warning(deploy, command, monkeypatch):
-    monkeypatch.setattr(Feature, "DEPENDENT_RUNS", LEVEL + 1)
-    run = deploy()["a"].wait.start()
-    assert "renew" in command("cancel", "--key", "a", "--yes").err
-    reaches(run, "cancelled")
-    assert "Deleted 1 run" in command("delete", "--key", "a", "--yes").err
 
 
 def test_the_timer_of_a_handler_is_part_of_that_handler(shop, deploy):

@@ -3,6 +3,7 @@
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.level import LEVEL, Feature
@@ -32,6 +33,7 @@ def queries(monkeypatch):
 
 def test_an_actor_and_its_run_come_in_one_read(island, queries, monkeypatch):
     monkeypatch.setattr(Feature, "EARLY_ACTIVATIONS", LEVEL + 1)
+    monkeypatch.setattr(StoreClient, "load_admission", lambda _: None)
     run = island.actors("jobs", Job, hosts=1)["a"].job.start()
     until(lambda: run.status().state == "waiting")
     requests = [each for method, args, _ in queries if method == "fetch" for each in args[0]]

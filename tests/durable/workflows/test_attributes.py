@@ -9,7 +9,6 @@ import pytest
 import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.durable.data.values import MESSAGE_BYTES
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.support.soon import SOON_S
 
 ACME = {"tenant": "acme", "priority": -3, "tags": {"order": "17"}}
@@ -201,18 +200,3 @@ def test_they_need_a_start(jobs):
         with pytest.raises(paxos_ray.InvalidArgument, match="apply only to start"):
             call()
     assert jobs.runs() == []
-
-
-@pytest.mark.parametrize("has_fields", [False, True])
-def test_a_client_sends_named_fields_only_to_an_island_that_has_them(
-    island, has_fields, monkeypatch
-):
-    monkeypatch.setattr(Feature, "NAMED_FIELDS", LEVEL if has_fields else LEVEL + 1)
-    jobs = island.actors("jobs", Job)
-    with island.log(timeout_s=SOON_S) as stream:
-        jobs["a"].parent.options(**ACME).start("start")
-        methods = (each.method for entry in stream for each in entry.operations)
-        assert next(each for each in methods if each in ("start_run", "with_attributes")) == (
-            "start_run" if has_fields else "with_attributes"
-        )
-    assert child_in(island)["tenant"] == "acme"

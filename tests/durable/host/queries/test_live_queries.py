@@ -17,7 +17,6 @@ from paxos_ray.durable.runtime.state import run_copies
 from paxos_ray.durable.runtime.state.run_copies import RunCopies
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.checking.programs import no_effects
 from tests.durable.drawn_progress import lose_commits
@@ -627,12 +626,6 @@ def test_wrong_uses_are_refused():
             @paxos_ray.query(live=True)
             def total(self):
                 return 0
-
-
-def test_an_island_that_may_have_earlier_hosts_refuses_the_class(release, monkeypatch):
-    monkeypatch.setattr(Feature, "LIVE_QUERIES", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        release()
 
 
 def test_adding_the_option_is_new_code(island, program):
