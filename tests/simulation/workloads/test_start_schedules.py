@@ -6,6 +6,9 @@ import pytest
 
 from paxos_ray.durable.host.turns.turns import Turns
 from paxos_ray.simulation import Tally, Workload, run_schedule
+from paxos_ray.simulation.workloads.actor_processes import HostProcess
+from paxos_ray.simulation.workloads.start_schedule import StartSchedule
+from paxos_ray.simulation.workloads.workflow_processes import WorkflowHost
 
 
 def test_a_few_schedules_hold_and_have_each_kind_of_start() -> None:
@@ -23,6 +26,26 @@ def test_a_few_schedules_hold_and_have_each_kind_of_start() -> None:
     assert [name for name in wanted if not tally.deeds[name]] == []
 
 
+@pytest.fixture
+def some_late_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some hosts read each start back instead of activating it early."""
+    new_host = StartSchedule._new_host
+    late: set[HostProcess] = set()
+
+    def new_late_host(schedule: StartSchedule, id: str, version: int) -> WorkflowHost:
+        process = new_host(schedule, id, version)
+        if schedule._random.random() < 0.3:
+            late.add(process)
+            monkeypatch.setattr(process.host.store, "load_admission", lambda: None)
+        return process
+
+    all_keys = vars(HostProcess)["event_keys"].fget
+    event_keys = property(lambda host: (None, host.name) if host in late else all_keys(host))
+    monkeypatch.setattr(StartSchedule, "_new_host", new_late_host)
+    monkeypatch.setattr(HostProcess, "event_keys", event_keys)
+
+
+@pytest.mark.usefixtures("some_late_hosts")  # the seed needs them
 def test_a_replay_waits_for_a_note_that_was_made_while_its_actor_was_not_in_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
