@@ -27,6 +27,8 @@ PUBLIC |= {"paxos_ray.http"}
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
 PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
+# The status words different releases as a renewal does.
+PUBLIC |= {"paxos_ray.island.releases"}
 # Only the live page records its actions as events.
 PUBLIC |= {"paxos_ray.island.page_events"}
 # Only commands change many runs at once, after a question.

@@ -21,6 +21,7 @@ from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.catch_up import CATCHING_UP, CatchUp
 from paxos_ray.citizen.clock import WallClock
 from paxos_ray.citizen.event_copy import EventCopy
+from paxos_ray.citizen.kept_level import offered_level
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.pending_calls import PendingCalls
 from paxos_ray.citizen.persistence import Persistence
@@ -35,7 +36,7 @@ from paxos_ray.citizen.watchdog import watchdog
 from paxos_ray.core import Position, Pulse
 from paxos_ray.core import government as core
 from paxos_ray.core.messages import THROTTLED, Outcome, Receipt, Reply
-from paxos_ray.machines import LEVEL, encode_pass, encode_raise, encode_runs
+from paxos_ray.machines import encode_pass, encode_raise, encode_runs
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.operations import encode_stored
 from paxos_ray.serving.applied_log import AppliedLog
@@ -171,7 +172,7 @@ class Citizen:
                     self.persistence.delete()  # much of a state may already have been copied
                 raise
             # There are no other citizens yet, and the first calls may need the level.
-            raise_level = encode_raise(LEVEL, (identity.id,))
+            raise_level = encode_raise(offered_level(self.state), (identity.id,))
             self._legislator.enqueue(self._clock.now(), identity.republic, raise_level)
         else:
             self._legislator.join(self._clock.now(), identity.republic, identity.cookie)

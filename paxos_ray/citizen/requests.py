@@ -9,6 +9,7 @@ import asyncio
 from typing import Any
 
 from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.citizen.kept_level import keep_level
 from paxos_ray.storage.page_source import PageRequest
 from paxos_ray.storage.state_copy import CopyPart, CopyPosition
 from paxos_ray.wire import requests
@@ -39,6 +40,7 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         unwritten = snapshots.write_erasure(request.awaited)
         return None if unwritten is None else tuple(unwritten)
 
+    disk = None if citizen.persistence is None else citizen.persistence.disk
     return [
         requests.ReportStatus.handler(lambda request: status.report_status(request.with_digest)),
         requests.ExchangeEvents.handler(
@@ -55,6 +57,7 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
         requests.ReadRows.handler(read_rows),
         requests.ReadPages.handler(read_pages),
         requests.WriteErasure.handler(write_erasure),
+        requests.KeepLevel.handler(lambda request: keep_level(citizen.state, disk, request.level)),
     ]
 
 

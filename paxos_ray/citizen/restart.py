@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import chain
 from typing import NamedTuple
 
@@ -67,6 +68,8 @@ class Restart:
         owner = file.owner()
         has_state = file.has_state()
         earlier = _settings_in(owner.about)
+        if earlier is not None and earlier.kept_level and state.surroundings.kept_level is None:
+            state.settings = replace(state.settings, kept_level=earlier.kept_level)
         tail = self._place_of_tail(earlier) if has_state else 0
         stored = read_with_applied(file, self._record, tail)
         if stored.government is None or not stored.government.lists(owner.id, owner.cookie):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from paxos_ray.citizen.clock import TimeoutClock
@@ -40,6 +41,8 @@ class CitizenState:
         surroundings: Surroundings,
     ) -> None:
         self.identity = identity
+        if surroundings.kept_level is not None:
+            settings = replace(settings, kept_level=surroundings.kept_level)
         self.settings = settings
         self.target = target
         """The island's latest target size. Citizens store it because the coordinator cannot."""

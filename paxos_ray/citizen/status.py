@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
+from paxos_ray.citizen.kept_level import kept_level, offered_level
 from paxos_ray.citizen.pace import PaceMeter
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.scrubbing.scrubber import Scrubber
@@ -72,13 +73,15 @@ class StatusReporter:
                 state.legislator.inspect().exiled or is_listed,
                 state.settings,
                 state.target,
-                LEVEL,
+                offered_level(state),
                 state.ray_address,
                 in_pieces=True,
                 line=state.line_address,
                 hands_over=True,
                 release=__version__,
                 has_damage=self.event_copy.known.has_damage,
+                highest_level=LEVEL,
+                keeps_level=bool(kept_level(state)),
             )
 
     def report_status(self, with_digest: bool) -> CitizenReport:
@@ -151,6 +154,10 @@ class StatusReporter:
             catch_up=None if progress is None else (progress.doing, progress.read_bytes),
             install_failures=0 if progress is None else progress.failures,
             install_error="" if progress is None else progress.why,
+            release=__version__,
+            level=applied_log.replica.level,
+            offered_level=offered_level(self._state),
+            keeps_level=bool(kept_level(self._state)),
             stores={
                 REGISTRY: applied_log.replica.query(REGISTRY, "messages.backlog"),
                 **applied_log.replica.query(REGISTRY, "actors"),

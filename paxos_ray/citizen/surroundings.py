@@ -26,3 +26,5 @@ class Surroundings(NamedTuple):
     """
     end: Callable[[str], None]
     """Stops the citizen for the given reason. It must not respond or write afterward."""
+    kept_level: int | None = None
+    """The cluster's copy of `Settings.kept_level`, if it has one. See `citizen.kept_level`."""

@@ -117,5 +117,6 @@ async def _check_level(client: Client, level: int) -> None:
     if client.level < level:
         raise UpgradeNeeded(
             f"this call needs a newer paxos_ray than some citizens of island {client.island!r} "
-            "run: install it on every node, then renew the island"
+            "run: install it on every node, then renew the island. If the island keeps its feature "
+            "level, run `paxos-ray raise-level`"
         )

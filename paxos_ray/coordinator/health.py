@@ -157,6 +157,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_archive_alarms(citizens),
         *_scrub_alarms(citizens),
         *_hold_alarms(island, report),
+        *_release_alarms(island, report),
         *report.program_alarms.items(),
         *_spot_alarms(report),
         *_group_stall_alarms(report),
@@ -359,6 +360,23 @@ def _hold_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
             f"delivered. `paxos-ray release {shlex.quote(island)}` starts them"
         )
         yield "the hold of the island", line
+
+
+def _release_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
+    """Yield alarms for a node with too old a release, and for a mix that no renewal is ending."""
+    if report.old_package:
+        yield "the old package on a node", report.old_package
+    nodes: dict[str, set[str]] = {}
+    for citizen in report.citizen_reports:
+        if citizen.release:
+            nodes.setdefault(citizen.release, set()).add(citizen.address)
+    if len(nodes) > 1 and report.progress.shaped:
+        places = (f"{release} on {', '.join(sorted(nodes[release]))}" for release in sorted(nodes))
+        line = (
+            f"the replicas run different releases of paxos_ray: {'; '.join(places)}. Install the "
+            f"same release on every node, and run `paxos-ray renew {shlex.quote(island)}`"
+        )
+        yield "the different releases", line
 
 
 def _quota_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:

@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import ray
 
+from paxos_ray.coordinator.maintenance.feature_level import stop_keeping_level
 from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
 from paxos_ray.coordinator.maintenance.polling import Poller
 from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
-from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.coordinator.relay import Relay
 from paxos_ray.wire import requests
 from paxos_ray.wire.events import Rows, from_rows, to_rows
 from paxos_ray.wire.requests import Handlers
 
 
 def coordinator_handlers(
-    router: Router, hosts: HostSupervisor, poller: Poller, survey_events: SurveyEvents
+    relay: Relay, hosts: HostSupervisor, poller: Poller, survey_events: SurveyEvents
 ) -> Handlers:
     """Return the request handlers for a coordinator with these components.
 
     They can be called as soon as it starts, even before it has found the citizens.
     """
+    router = relay.router
+
+    async def raise_level(_: requests.RaiseLevel) -> int | None:
+        await relay.ready.wait()
+        return await stop_keeping_level(router, relay.membership)
 
     async def read_events(request: requests.ReadEvents) -> Rows:
         await survey_events.ready.wait()
@@ -46,4 +52,5 @@ def coordinator_handlers(
         requests.ReadEvents.handler(read_events),
         requests.ReadEnvironment.handler(lambda _: tuple(hosts.environments.launcher)),
         requests.SuperviseHosts.handler(lambda _: hosts.wake()),
+        requests.RaiseLevel.handler(raise_level),
     )

@@ -12,6 +12,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.events import to_rows
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
 from paxos_ray.wire.requests import ReportStatus
+from paxos_ray.wire.version import __version__
 
 EVENTS_IN_STATUS = 8
 
@@ -29,6 +30,7 @@ def progress_of(router: Router, membership: Membership, news: int) -> Progress:
         news=news,
         founder_error=membership.joining.founder_error,
         copied_bytes=membership.joining.copied_bytes,
+        to_renew=tuple(membership.left_to_renew()),
     )
 
 
@@ -57,6 +59,8 @@ async def survey(
         starting_groups=hosts.starting_groups(),
         unusable_files=router.failure_handler.unusable_files.copy(),
         blocked_steps=hosts.shortages.blocked.copy(),
+        release=__version__,
+        old_package=membership.joining.old_package,
     )
 
 
@@ -65,4 +69,5 @@ async def report_of(
 ) -> CitizenReport | None:
     """Return a citizen's report, or None if it does not respond within `limit_s` seconds."""
     call = member.citizen.request(ReportStatus(with_digest=digest))
-    return await router.citizens.attempt(member, call, limit_s)
+    report: CitizenReport | None = await router.citizens.attempt(member, call, limit_s)
+    return None if report is None else report.completed(member.introduction)

@@ -9,7 +9,14 @@ from dataclasses import dataclass, field, replace
 from operator import add
 from typing import Any
 
-from paxos_ray.durable.activity import STALL_S, HostActivity, MethodStats, RunningTurn, stall_alarms
+from paxos_ray.durable.activity import (
+    STALL_S,
+    HostActivity,
+    MethodStats,
+    RunningTurn,
+    release_in,
+    stall_alarms,
+)
 from paxos_ray.durable.data.later_fields import gains_fields
 from paxos_ray.durable.limits import Limit, limit_in
 from paxos_ray.machines.actors.schema.answers import (
@@ -40,6 +47,7 @@ Alarm = tuple[str, str]
 """An alarm's name, which is stable while the alarm is active, and its text."""
 
 
+@gains_fields
 @dataclass(frozen=True, slots=True)
 class HostStatus:
     """The status of one host.
@@ -52,6 +60,7 @@ class HostStatus:
         outdated: Whether the host is about to be replaced because it runs old code, its node is
             being drained, or the island is being renewed.
         activity: The host's last known activity. Only `Island.status` fills this in.
+        release: The host's paxos_ray version. None without `activity`, and before 0.17.
     """
 
     id: str
@@ -60,6 +69,7 @@ class HostStatus:
     slots: int
     outdated: bool
     activity: HostActivity | None = field(default=None, compare=False)
+    release: str | None = field(default=None, compare=False)
 
 
 @gains_fields
@@ -244,6 +254,7 @@ def _host_status(host: HostSummary, summary: Summary, activity: Mapping[str, Fie
         slots=host.slots,
         outdated=host.version != summary["version"] or is_dismissed,
         activity=HostActivity.parse(activity[host.id]) if host.id in activity else None,
+        release=release_in(activity[host.id]) if host.id in activity else None,
     )
 
 

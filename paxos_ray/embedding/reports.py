@@ -171,6 +171,7 @@ class Reporter:
             writes_held=self._why_writes_wait(),
             stalled_s=self.meter.stalled_s,
             is_embedded=True,
+            release=__version__,
             is_visited=self._citizen.is_passive,
         )
         report = self._with_hosts(report, min(limit_s, _PING_TIMEOUT_S))

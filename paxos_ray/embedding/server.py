@@ -19,13 +19,21 @@ from paxos_ray.embedding.large_values import CitizenValueStores
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.embedding.reports import Reporter
 from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
-from paxos_ray.machines import encode_open
+from paxos_ray.machines import LEVEL, encode_open, encode_raise
 from paxos_ray.retry import Deadline
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
-from paxos_ray.wire.requests import REQUEST, Handlers, ReadEvents, ReadLimits, ReadSamples
+from paxos_ray.wire.requests import (
+    REQUEST,
+    Handlers,
+    KeepLevel,
+    RaiseLevel,
+    ReadEvents,
+    ReadLimits,
+    ReadSamples,
+)
 
 _LOG_METHODS = "open", "write", "read"
 _LOG_POLL_INTERVAL_S = 0.02
@@ -60,6 +68,7 @@ class EmbeddedServer(IslandServer):
             ReadLimits.handler(lambda _: self.settings.limits),
             ReadEvents.handler(self.reporter.read_events),
             ReadSamples.handler(self.reporter.read_samples),
+            RaiseLevel.handler(lambda _: self._raise_level()),
         )
         self._loop = shared_loop()
 
@@ -112,6 +121,15 @@ class EmbeddedServer(IslandServer):
             done(sealed, error)
 
         self.thread.submit(messages.WRITE, encode_open(lifetime_ms), opened)
+
+    def _raise_level(self) -> int:
+        """Serve a `RaiseLevel` request as a coordinator would."""
+        self.handlers.answer(KeepLevel(level=0))
+        raised: Future[Any] = Future()
+        entry = encode_raise(LEVEL, (self.citizen_id,))
+        self.thread.submit(messages.WRITE, entry, partial(settle, raised))
+        raised.result()
+        return LEVEL
 
     # -- further methods of the coordinator, and of the citizen -------------------------------
 

@@ -47,8 +47,14 @@ class SingleNodeIsland(Island):
             self._needs_cluster("autoscale")
 
     @override
-    def renew(self, *, timeout_s: Duration = 600.0, progress: bool | None = None) -> NoReturn:
+    def renew(
+        self, *, timeout_s: Duration = 600.0, progress: bool | None = None, keep_level: bool = False
+    ) -> NoReturn:
         self._needs_cluster("renew")
+
+    @override
+    def stop_renewal(self, *, timeout_s: Duration = 120.0) -> NoReturn:
+        self._needs_cluster("stop_renewal")
 
     @override
     def recover(

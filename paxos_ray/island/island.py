@@ -17,7 +17,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import IslandActors
-from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control, with_grace
+from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control
 from paxos_ray.island.events import read_events, tell_coordinator
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, text
@@ -27,12 +27,12 @@ from paxos_ray.wire.errors import (
     IslandReplaced,
     IslandShutDown,
     NotAdmitted,
-    NotEnoughCitizens,
     TimedOut,
     shut_down_error,
 )
 from paxos_ray.wire.events import IslandEvent, event_now
 from paxos_ray.wire.reports import IslandReport, Progress
+from paxos_ray.wire.requests import RaiseLevel
 from paxos_ray.wire.settings import Autoscale
 from paxos_ray.wire.signing import Credentials
 
@@ -74,8 +74,8 @@ class Island(IslandActors):
     #### Embedded islands
 
     An embedded island stops when its program exits. Other processes connect to it with
-    `attach(name, storage=...)`. Its `scale`, `autoscale`, `renew`, `recover` and `singleton`
-    methods raise `ClusterTooSmall`.
+    `attach(name, storage=...)`. Its `scale`, `autoscale`, `renew`, `stop_renewal`, `recover` and
+    `singleton` methods raise `ClusterTooSmall`.
 
     #### Handle lifetime
 
@@ -153,6 +153,10 @@ class Island(IslandActors):
         report: IslandReport = self._control.ask(
             "survey", deadline, digests, limit_s, attempt_s=attempt_s
         )
+        if report.release is None and not report.is_embedded:
+            from paxos_ray.transport.older_releases import with_releases
+
+            report = with_releases(self._client.link, report)
         return status_from_report(self.name, report)
 
     def events(self, *, timeout_s: Duration = 30.0) -> tuple[IslandEvent, ...]:
@@ -303,7 +307,9 @@ class Island(IslandActors):
             checks.check_autoscale(autoscale, current.settings)
         self._control.set_target("autoscale", current.target, deadline, autoscale)
 
-    def renew(self, *, timeout_s: Duration = 600.0, progress: bool | None = None) -> Government:
+    def renew(
+        self, *, timeout_s: Duration = 600.0, progress: bool | None = None, keep_level: bool = False
+    ) -> Government:
         """Perform a rolling upgrade to the paxos_ray version now installed on the nodes.
 
         Citizens are replaced one at a time, leader last, and each leaves only after a new citizen
@@ -312,61 +318,99 @@ class Island(IslandActors):
         are replaced as in a deployment, which waits for their running turns. Detached steps and
         singletons keep running unchanged.
 
+        If this call is interrupted, the island continues replacing its citizens until you call
+        `stop_renewal`. If the new processes run different releases, it logs a warning that names
+        their nodes.
+
         Args:
             timeout_s: Maximum time to wait, in seconds. Extended while a state copy makes progress
                 and while hosts wait for turns. Defaults to 600.
             progress: Whether to show progress on stderr. By default, shows it on a terminal.
+            keep_level: Whether to keep the current feature level until `raise_level` is called, so
+                that you can still roll back. This lasts through restarts and later renewals. By
+                default, the level rises once all citizens support a higher one.
 
         Returns:
             The government after the renewal.
 
         Raises:
             TimedOut: The renewal did not finish in time. The island continues replacing its
-                citizens. Calling `renew` again replaces every citizen that exists at that point.
+                citizens until `stop_renewal` is called. Calling `renew` again replaces every
+                citizen that exists at that point.
             UpgradeNeeded: A citizen is not running this release or one of the two before it.
-                Nothing is changed, and the message lists other ways to upgrade.
+                Nothing is changed, and the message lists other ways to upgrade. Also raised if a
+                node's release is too old for the island's feature level, which ends the renewal.
             NotEnoughCitizens: The island has only one voter, as it does with one or two citizens.
             InvalidClass: A new host cannot start.
             ClusterTooSmall: An additional citizen does not fit on the cluster.
-            Superseded: Another target size was set in the meantime.
+            Superseded: The renewal was stopped, or another target size was set in the meantime.
             IslandShutDown: The island has been shut down.
             InvalidArgument: An argument is invalid.
         """
-        from paxos_ray.coordinator.membership.nodes import check_size
-        from paxos_ray.island import checks
-        from paxos_ray.island.host_renewal import renew_hosts, restart_starters
-        from paxos_ray.island.relay_renewal import restart_older_relays, restart_relays
+        from paxos_ray.island.renewal import renew_island, report_outcome
+
+        timeout_s, keep_level = seconds_of(timeout_s), flag("keep_level", keep_level)
+        government = self.government(timeout_s)
+        renewed = renew_island(self._control, government, timeout_s, progress, keep_level)
+        report_outcome(self._control, self.status())
+        return renewed
+
+    def stop_renewal(self, *, timeout_s: Duration = 120.0) -> bool:
+        """Stop a renewal from replacing more citizens, even if another program started it.
+
+        Citizens that were already replaced stay, and a replacement that is still joining leaves
+        again. The coordinator is restarted, so clients notice a short pause. A `renew` call that is
+        still waiting raises `Superseded`. Call `renew` again to finish the upgrade or, after
+        reinstalling the earlier release, to roll it back.
+
+        Args:
+            timeout_s: Maximum time to wait for the island to return to its size, in seconds.
+                Defaults to 120.
+
+        Returns:
+            Whether a renewal was replacing citizens.
+
+        Raises:
+            TimedOut: The island did not respond or return to its size in time.
+            Superseded: Another target size was set in the meantime.
+            IslandShutDown: The island has been shut down.
+            InvalidArgument: `timeout_s` is invalid.
+        """
+        from paxos_ray.island.citizen_renewal import stop_replacing
 
         timeout_s = seconds_of(timeout_s)
+        return stop_replacing(self._control, timeout_s, Deadline(timeout_s))
+
+    def raise_level(self, *, timeout_s: Duration = 30.0) -> int:
+        """Commit to an upgrade made with `renew(keep_level=True)` by raising the feature level.
+
+        This enables the new release's features. It cannot be undone: afterward, the only way back
+        to the earlier release is to restore a backup. Calling it again changes nothing.
+
+        Args:
+            timeout_s: Maximum time to wait, in seconds. Defaults to 30.
+
+        Returns:
+            The feature level that is now in use.
+
+        Raises:
+            UpgradeNeeded: A citizen or the coordinator still runs an earlier release. Nothing is
+                changed.
+            TimedOut: A citizen or the coordinator did not respond in time. The level may still
+                rise.
+            IslandShutDown: The island has been shut down.
+            InvalidArgument: `timeout_s` is invalid.
+        """
+        timeout_s = seconds_of(timeout_s)
         deadline = Deadline(timeout_s)
-        current = self._control.progress(deadline)
-        checks.check_releases(self._client, deadline)
-        government = self.government(timeout_s)
-        old_ids = tuple(government.citizens)
-        if len(government.parliament) == 1:
-            raise NotEnoughCitizens(
-                f"island {self.name!r} has only one voter, which cannot be replaced: scale the "
-                "island to three citizens first"
-            )
-        check_size(len(old_ids) + 1, current.settings)
-        checks.check_disks(self._control, current.settings, current.target.citizens + 1, deadline)
-        restart_older_relays(self._control, deadline)
-
-        def poll(news: int) -> Progress:
-            # Resend on every poll, because a restarted coordinator forgets the request.
-            self._control.ask("renew", with_grace(deadline), old_ids)
-            return self._control.progress(with_grace(deadline), news)
-
-        task = f"renewal of island {self.name!r}"
-        renewed = self._control.await_target(
-            task, current.target, timeout_s, progress, poll, deadline
-        )
-        restart_starters(self.name)
-        restart_relays(self._control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
-        renew_hosts(self._client, deadline, progress)
-        text = "The renewal is complete: all replicas, the coordinator and its deputy are new."
-        tell_coordinator(self._control, event_now("renewal", "info", text))
-        return renewed
+        while (level := self._control.request(RaiseLevel(), deadline)) is None:
+            if deadline.expired:
+                raise TimedOut(
+                    f"island {self.name!r} did not raise its feature level in {timeout_s:g} s, "
+                    "which requires all its citizens to respond"
+                )
+            time.sleep(RETRY_DELAY_S)
+        return level
 
     def recover(
         self,

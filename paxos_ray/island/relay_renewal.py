@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Callable
 
 import ray
 
@@ -54,14 +55,8 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
     voter is still missing at `deadline`.
     """
     island, coordinator = control.client.island, control.client.coordinator
-    old_pid = control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S)
-    # This call wakes the deputy. Clients would find it anyway, but later.
-    with contextlib.suppress(ValueError, CallFailed):
-        deputy = Peer(named(DEPUTY, island), coordinator.credentials)
-        deputy.alive.remote().get(timeout=PING_TIMEOUT_S)
-    _restart(coordinator)
     try:
-        _await_successor(control, old_pid, deadline)
+        restart_coordinator(control, deadline)
     except TimedOut as error:
         raise TimedOut(f"all citizens are renewed, but {error}") from None
     time.sleep(_DEPUTY_RESTART_DELAY_S)
@@ -72,6 +67,24 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
         if holds_name(island, coordinator):
             _restart(Peer(actor, coordinator.credentials))
             _await_voters(control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
+
+
+def restart_coordinator(
+    control: Control, deadline: Deadline, meanwhile: Callable[[], object] = bool
+) -> None:
+    """Have Ray restart the coordinator while the deputy serves clients. Raises `TimedOut`.
+
+    `meanwhile` is called while the new process starts.
+    """
+    island, coordinator = control.client.island, control.client.coordinator
+    old_pid = control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S)
+    # This call wakes the deputy. Clients would find it anyway, but later.
+    with contextlib.suppress(ValueError, CallFailed):
+        deputy = Peer(named(DEPUTY, island), coordinator.credentials)
+        deputy.alive.remote().get(timeout=PING_TIMEOUT_S)
+    _restart(coordinator)
+    meanwhile()
+    _await_successor(control, old_pid, deadline)
 
 
 def _await_successor(control: Control, old_pid: int, deadline: Deadline) -> None:

@@ -83,6 +83,7 @@ class CitizenStatus:
         scrub_pending_s: How long its files have been waiting for a scrub after an erasure, in
             seconds, counted from no earlier than its last start. None if no scrub is pending.
         scrub_problem: Why the scrub cannot finish yet, or None if nothing is blocking it.
+        release: Its paxos_ray version.
     """
 
     id: str
@@ -132,6 +133,7 @@ class CitizenStatus:
     lacks_page_sums: bool = False
     scrub_pending_s: float | None = None
     scrub_problem: str | None = None
+    release: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +148,7 @@ class CoordinatorStatus:
         calls: The number of pending calls.
         weight: The memory used by client calls, in bytes.
         refused: The number of calls rejected since it started.
+        release: Its paxos_ray version, or None if unknown.
     """
 
     pid: int
@@ -153,6 +156,7 @@ class CoordinatorStatus:
     calls: int = 0
     weight: int = 0
     refused: int = 0
+    release: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +248,8 @@ class IslandStatus:
         quota_bytes: The quota, if there is one.
         full: Whether growth is currently being rejected.
         label_selector: The nodes that the island may run on. Empty means all nodes.
+        level: The island's feature level, or None if no citizen has responded.
+        keeps_level: Whether the island stays at `level` until `Island.raise_level` is called.
 
     #### Health
 
@@ -310,6 +316,9 @@ class IslandStatus:
     - The archive cannot be written, or is missing more than 10 s of writes.
     - A majority of the voters are on spot nodes, and `label_selector` does not request spot nodes.
     - The island is held.
+    - The citizens run different releases, and no renewal is replacing them.
+    - A new citizen was rejected because its node's release is too old for the feature level. The
+      alarm lasts ten minutes, or until another citizen joins.
     - A replicated class's method has not returned for 5 s, or replicas have diverged.
     """
 
@@ -342,6 +351,8 @@ class IslandStatus:
     quota_bytes: int | None = None
     full: bool = False
     label_selector: dict[str, str] = field(default_factory=dict, hash=False)
+    level: int | None = None
+    keeps_level: bool = False
 
     @property
     def leader(self) -> CitizenStatus | None:
@@ -396,7 +407,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         order = (*government.parliament, *government.constituents)
         citizens = tuple(_citizen(government, id, answered.get(id)) for id in order)
     coordinator = CoordinatorStatus(
-        report.pid, report.node, report.calls, report.weight, report.refused
+        report.pid, report.node, report.calls, report.weight, report.refused, report.release
     )
     limits, directory = progress.settings.limits, progress.settings.storage
     archive = _archive(progress.settings.archive, citizens)
@@ -431,6 +442,8 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         events=from_rows(report.events),
         held=report.is_held,
         label_selector=dict(progress.settings.label_selector),
+        level=report.level,
+        keeps_level=report.keeps_level,
         **report.size._asdict(),
     )
 

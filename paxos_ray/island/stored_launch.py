@@ -77,6 +77,10 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     if options is not None and options[0].encrypt_to == settings.encrypt_to:
         settings = replace(settings, naming_key=options[0].naming_key)  # continues the span
     history = () if plan is None else history_of(plan)
+    if plan is not None:  # the files of citizens on an earlier release do not have the level
+        stored = filter(None, (decode_options(file.about) for file in plan.returning))
+        kept_level = max((each.kept_level for each, _ in stored), default=0)
+        settings = replace(settings, kept_level=kept_level)
     folder = None
     # An island with too few files is recovered, which gives it a new cluster ID and a new
     # directory.

@@ -3,8 +3,9 @@
 Citizens stay consistent only if they all handle every log entry the same way, even while some of
 them run an earlier release. New behavior therefore depends on the island's feature level, which is
 part of the replicated state, and not on the release that a citizen runs. Once all citizens support
-a new level, the coordinator raises the level with a log entry. Until then, a call that needs the
-new level fails on the caller's side with `UpgradeNeeded`. The level is never lowered.
+a new level, the coordinator raises the level with a log entry, unless an operator keeps the old one
+(see `paxos_ray.citizen.kept_level`). Until then, a call that needs the new level fails on the
+caller's side with `UpgradeNeeded`. The level is never lowered.
 
 Two kinds of code check the level. Code that applies entries must support every level forever,
 because a stored log is replayed at the levels at which it was written. Code that calls a running

@@ -9,6 +9,7 @@ import fcntl
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from heapq import heappushpop
 from itertools import accumulate, pairwise
 from pathlib import Path
@@ -338,12 +339,14 @@ class CitizenFile:
     def store_options(self, settings: Settings, target: TargetSize) -> None:
         """Store the settings and target in `FileOwner.about`, unless it has newer ones.
 
-        They are used when recovering from the files.
+        They are used when recovering from the files. The `kept_level` is always stored.
         """
         owner = self.owner()
         stored = decode_options(owner.about)
         if stored is None or (stored[0].launch, stored[1]) < (settings.launch, target):
             self.replace_options(settings, target)
+        elif stored[0].kept_level != settings.kept_level:
+            self.replace_options(replace(stored[0], kept_level=settings.kept_level), stored[1])
 
     def replace_options(self, settings: Settings, target: TargetSize) -> None:
         """Store the settings and the target unconditionally."""

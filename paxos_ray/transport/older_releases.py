@@ -12,8 +12,10 @@ citizens check before they start.
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
+from dataclasses import replace
 from importlib import import_module
-from typing import Any
+from typing import Any, TypeVar, cast
 
 import ray
 from ray.exceptions import RayError
@@ -24,7 +26,9 @@ from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import function_runner
 from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded, older_citizens_error
-from paxos_ray.wire.reports import Introduction
+from paxos_ray.wire.reports import Introduction, IslandReport
+
+T = TypeVar("T")
 
 _ANSWER_TIMEOUT_S = 2.0
 
@@ -52,16 +56,35 @@ def refuse_older_citizens(
 
     Returns the introductions of the citizens that responded within `limit_s` seconds.
     """
+    introductions = introductions_of(citizens, limit_s)
+    older = [each for each in introductions if each.level < OLDEST_SERVED]
+    if older:
+        raise older_citizens_error(island, [each.identity.id for each in older])
+    return introductions
+
+
+def introductions_of(citizens: list[Any], limit_s: float = _ANSWER_TIMEOUT_S) -> list[Introduction]:
+    """Return the introductions of the citizens that respond within `limit_s` seconds."""
     deadline = Deadline(limit_s)
     calls = [citizen.introduce.remote(None) for citizen in citizens]
     introductions: list[Introduction] = []
     for call in calls:
         with contextlib.suppress(CallFailed, NotAdmitted):
             introductions.append(call.wait(deadline.left_s(at_least=0.01)))
-    older = [each for each in introductions if each.level < OLDEST_SERVED]
-    if older:
-        raise older_citizens_error(island, [each.identity.id for each in older])
     return introductions
+
+
+def with_releases(link: Link, report: IslandReport) -> IslandReport:
+    """Complete a report from a coordinator before 0.17 by asking the processes themselves."""
+    peers = filter(None, (link.citizen(citizen.id) for citizen in report.citizen_reports))
+    introductions = {each.identity.id: each for each in introductions_of(list(peers))}
+    citizens = (each.completed(introductions.get(each.id)) for each in report.citizen_reports)
+
+    def own_release(_: object) -> str:
+        return str(import_module("paxos_ray.wire.version").__version__)
+
+    release = _run_in_relay(link.coordinator.actor, own_release, _ANSWER_TIMEOUT_S)
+    return replace(report, citizen_reports=tuple(citizens), release=release)
 
 
 def is_older_relay(actor: Any, limit_s: float) -> bool:
@@ -70,16 +93,23 @@ def is_older_relay(actor: Any, limit_s: float) -> bool:
     An old relay's responses never include its release, so this sends it a function to run.
     """
 
-    # A nested function is pickled by value, so the relay does not need this module.
     def highest_level(_: object) -> int:
         return getattr(import_module("paxos_ray.machines"), "LEVEL", 0)  # 0.1 has no levels
 
+    level = _run_in_relay(actor, highest_level, limit_s)
+    return level is not None and level < OLDEST_SERVED
+
+
+def _run_in_relay(actor: Any, function: Callable[[object], T], limit_s: float) -> T | None:
+    """Run a function in a relay's process and return its result, or None on timeout.
+
+    The function must be nested, so that it is pickled by value instead of by its module's name.
+    """
     try:
         run_in_relay = call_ray(function_runner, actor)
         if run_in_relay is None:
-            return False
-        call = call_ray(run_in_relay, highest_level)
-        level: Any = call_ray(ray.get, call, timeout=limit_s)
+            return None
+        result: Any = call_ray(ray.get, call_ray(run_in_relay, function), timeout=limit_s)
     except RayError:
-        return False
-    return bool(level < OLDEST_SERVED)
+        return None
+    return cast(T, result)

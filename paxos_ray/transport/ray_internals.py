@@ -31,6 +31,7 @@ from paxos_ray.process_changes import replace
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.ray_versions import unsupported_ray, uses_private_ray
 from paxos_ray.wire.reports import RayAddress
+from paxos_ray.wire.signing import root_of
 
 T = TypeVar("T")
 
@@ -182,6 +183,33 @@ def function_runner(handle: Any) -> Callable[..., Any] | None:
     """
     remote: Callable[..., Any] = handle.__ray_call__.remote
     return remote
+
+
+_KEEP_LEVEL = "keep a feature level"
+
+
+@uses_private_ray(_KEEP_LEVEL)
+def store_kept_level(republic: str, level: int, overwrite: bool = True) -> None:
+    """Store an island's `kept_level` in Ray's key-value store, where new citizens look it up.
+
+    Their arguments cannot carry it, because a coordinator on an earlier release would drop it.
+    """
+    from ray.experimental.internal_kv import _internal_kv_put
+
+    _internal_kv_put(_kept_level_key(republic), str(level).encode(), overwrite)
+
+
+@uses_private_ray(_KEEP_LEVEL, _skip)
+def stored_kept_level(republic: str) -> int | None:
+    """Return the level from `store_kept_level`, or None if this cluster has none."""
+    from ray.experimental.internal_kv import _internal_kv_get
+
+    stored = cast("bytes | None", _internal_kv_get(_kept_level_key(republic)))
+    return None if stored is None else int(stored)
+
+
+def _kept_level_key(republic: str) -> bytes:
+    return f"paxos_ray:kept-level-1:{root_of(republic)}".encode()
 
 
 class _NoActor:

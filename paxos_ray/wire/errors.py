@@ -206,7 +206,7 @@ class NotEnoughCitizens(IslandError, ValueError):
 
 
 class Superseded(IslandError, RuntimeError):
-    """Another call changed the requested number of citizens while this one was waiting.
+    """Another call changed the number of citizens or stopped a renewal while this one was waiting.
 
     The later request takes precedence, and this call has stopped waiting.
     """
@@ -274,11 +274,20 @@ class UpgradeNeeded(IslandError, RuntimeError):
     """The call or value requires a newer paxos_ray than some citizens are running.
 
     The call was not sent. Install the newer package on every node, and then run `Island.renew` or
-    `paxos-ray renew`.
+    `paxos-ray renew`. If the island keeps its feature level, call `Island.raise_level`.
 
     If the citizens are too old to run alongside this release, every call raises this error, and the
     message explains how to upgrade them. After upgrading, `attach` to the island again.
     """
+
+
+def old_package_text(island: str, node: str, level: int) -> str:
+    """Explain that the package on `node` does not support the island's feature `level`."""
+    return (
+        f"the paxos_ray on the node {node} is too old for island {island!r}, whose feature level "
+        f"has risen to {level}. Install the newer release there. A level is never lowered, so to "
+        "roll back, shut the island down and restore a backup from before the upgrade"
+    )
 
 
 def older_citizens_error(island: str, ids: list[str]) -> UpgradeNeeded:

@@ -127,13 +127,15 @@ class Introduction(NamedTuple):
     Attributes:
         number: The number of its government, or 0 if it has none.
         arrived: Whether it has been added to the island.
-        level: The highest feature level that it supports.
+        level: The feature level that a coordinator may raise the island to.
         ray_address: The address to probe to check whether its process is alive.
         in_pieces: Unused. It reserves its position in the message.
         line: Where it accepts lines.
         hands_over: Unused, like `in_pieces`.
         release: Its paxos_ray version.
         has_damage: See `EventList.has_damage`.
+        highest_level: The highest feature level that it supports, or 0 before 0.17.
+        keeps_level: Whether it keeps the island at `level`. See `citizen.kept_level`.
     """
 
     identity: Identity
@@ -150,6 +152,18 @@ class Introduction(NamedTuple):
     hands_over: bool = False
     release: str = ""
     has_damage: bool = False
+    highest_level: int = 0
+    keeps_level: bool = False
+
+    @property
+    def supported_level(self) -> int:
+        """The highest feature level that the citizen supports, whichever release it runs."""
+        return self.highest_level or self.level
+
+    @property
+    def place(self) -> str:
+        """The address of the citizen's node, or its ID if the address is unknown."""
+        return self.node if self.ray_address is None else self.ray_address[0]
 
 
 class DeputyReport(NamedTuple):
@@ -176,6 +190,9 @@ class CitizenReport(NamedTuple):
             objects under the empty name. These are plain values that any release can read.
         catch_up: The `doing` and `read_bytes` of the citizen's `InstallProgress`. Set while it is
             reading a kept log, or waiting for or installing a state.
+        level: The feature level of its state. None if it or the coordinator predates 0.17.
+        offered_level: See `Introduction.level`.
+        keeps_level: See `Introduction`.
     """
 
     id: str
@@ -231,6 +248,20 @@ class CitizenReport(NamedTuple):
     install_error: str = ""  # the most recent failure's error
     scrub_pending_s: float | None = None
     scrub_problem: str | None = None
+    release: str | None = None
+    level: int | None = None
+    offered_level: int | None = None
+    keeps_level: bool = False
+
+    def completed(self, introduction: Introduction | None) -> CitizenReport:
+        """Fill in what a citizen before 0.17 omits, and what a coordinator before 0.17 drops."""
+        if self.release is not None or introduction is None:
+            return self
+        return self._replace(
+            release=introduction.release,
+            offered_level=introduction.level,
+            keeps_level=introduction.keeps_level,
+        )
 
 
 class SlowCitizen(NamedTuple):
@@ -292,6 +323,7 @@ class Progress:
         line: Where the coordinator accepts lines.
         founder_error: The error that kept a new island's first citizen from starting, if any.
         copied_bytes: The progress of the state copy that is furthest along.
+        to_renew: The citizens that a renewal has yet to replace. None before 0.17.
     """
 
     republic: str
@@ -308,6 +340,7 @@ class Progress:
     founder_error: str | None = None
     environment: tuple[Any, ...] = field(default=(), repr=False)
     copied_bytes: int = 0
+    to_renew: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,6 +375,28 @@ class IslandReport:
     program_alarms: dict[str, str] = field(default_factory=dict)
     foreign_files: dict[str, str] = field(default_factory=dict)  # node ID -> one path
     distance: str = ""  # see `CoordinatorDistance.report`
+    release: str | None = None  # the coordinator's paxos_ray version
+    old_package: str = ""  # why a node's release was recently too old for a new citizen
+
+    @property
+    def level(self) -> int | None:
+        """The island's feature level, or None if no citizen has responded.
+
+        Before 0.17, reports omit the level. It is then the one that all citizens offer, since the
+        coordinator raises it that far.
+        """
+        applied = [each.level for each in self.citizen_reports if each.level]
+        offered = [each.offered_level for each in self.citizen_reports if each.offered_level]
+        has_all = len(applied) == len(offered)
+        return max(applied if has_all else [*applied, min(offered)], default=None)
+
+    @property
+    def keeps_level(self) -> bool:
+        """Whether a citizen keeps the island at its current feature level."""
+        level = self.level
+        return any(
+            each.keeps_level and each.offered_level == level for each in self.citizen_reports
+        )
 
     @property
     def stores(self) -> dict[str, BacklogCounts]:

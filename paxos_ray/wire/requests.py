@@ -287,6 +287,12 @@ class WriteErasure(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY):
     awaited: Position
 
 
+class KeepLevel(Request[None], entry=CITIZEN_SIDE_ENTRY):
+    """Asks the citizen to keep the island at this feature `level`, or to stop that if it is 0."""
+
+    level: int
+
+
 # -- to the coordinator: see `coordinator.requests` --------------------------------------------
 
 
@@ -337,6 +343,14 @@ class BriefDeputy(Request[Briefing], entry=COORDINATOR_ENTRY):
     """Asks for a briefing after the change numbered `news`, or after `BRIEFING_INTERVAL_S`."""
 
     news: int
+
+
+class RaiseLevel(Request[int | None], entry=COORDINATOR_ENTRY):
+    """Asks the coordinator to stop keeping the feature level and to raise it.
+
+    The response is the new level, or None if the caller must ask again because a citizen did not
+    respond or the citizens are changing.
+    """
 
 
 # -- to the deputy, a host and a starter -------------------------------------------------------

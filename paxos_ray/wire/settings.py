@@ -204,6 +204,8 @@ class Settings:
         encrypt_to: The age public keys that the archive and backups are encrypted to.
         naming_key: A random key that hides the digests of large values in an encrypted archive.
         history: A stored island's earlier launches, which reveal whether its files are outdated.
+        kept_level: The feature level that the island stays at, or 0. Unlike the other settings, it
+            can change after launch. See `citizen.kept_level`.
     """
 
     parliament_size: int = 5
@@ -230,6 +232,7 @@ class Settings:
     encrypt_to: tuple[str, ...] = ()
     naming_key: str = field(default="", repr=False)
     history: LaunchHistory = field(default=(), repr=False)
+    kept_level: int = 0
 
     __repr__ = redacted_repr
 

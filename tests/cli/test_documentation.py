@@ -30,7 +30,7 @@ def test_the_page_lists_every_exit_code_and_form() -> None:
 
 def test_the_page_groups_the_commands_as_the_help_does() -> None:
     rows = re.findall(r"^\| (.*) \| (.*`.*) \|$", PAGE.partition("\n## ")[0], re.MULTILINE)
-    listed = [(task, re.findall(r"`(\w+)`", commands)) for task, commands in rows]
+    listed = [(task, re.findall(r"`([\w-]+)`", commands)) for task, commands in rows]
     assert listed == [(heading, list(entries)) for heading, entries in SECTIONS.items()]
 
 

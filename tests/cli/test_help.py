@@ -17,6 +17,7 @@ ON_RAY = [
     "autoscale",
     "quota",
     "renew",
+    "raise-level",
     "deploy",
     "http",
     "status",

@@ -5,13 +5,14 @@ from __future__ import annotations
 import datetime
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_list
 
-from paxos_ray import FewCitizens, NotEnoughCitizens, launch
-from paxos_ray.machines import FIRST
-from tests.support.soon import SOON_S
+from paxos_ray import FewCitizens, NotEnoughCitizens, Superseded, launch
+from paxos_ray.machines import FIRST, LEVEL
+from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -34,6 +35,26 @@ def test_all_citizens_are_renewed_once_there_are_enough_and_nothing_is_lost(name
     assert counter.value(timeout_s=SOON_S) == 100
     assert island.status().coordinator.pid != pid, "the coordinator runs the new package, too"
     assert len({citizen.digest for citizen in island.settled(timeout_s=SOON_S).citizens}) == 1
+
+
+def test_a_stopped_renewal_replaces_no_more_citizens(name: str) -> None:
+    island = launch(name, 3, progress=False)
+    assert not island.stop_renewal()
+    before = {*island.government().citizens}
+    with ThreadPoolExecutor(1) as pool:
+        renewal = pool.submit(island.renew, progress=False, keep_level=True)
+        until(lambda: any(" is being launched" in line for line in island.status().underway))
+        assert island.stop_renewal()
+        with pytest.raises(Superseded, match="another client has since stopped it"):
+            renewal.result(SOON_S)
+    status = island.status()
+    remaining = {citizen.id for citizen in status.citizens}
+    assert status.shaped and len(remaining) == 3 and remaining & before
+    assert not island.stop_renewal()
+
+    assert (status.level, status.keeps_level) == (LEVEL, True)
+    assert island.raise_level() == LEVEL and not island.status().keeps_level
+    assert {*island.government().citizens} == remaining
 
 
 def classes_of_citizens() -> int:

@@ -8,6 +8,7 @@ from paxos_ray.wire.reports import CitizenReport
 from tests.coordinator.reports import report
 
 ABOUT_THE_ISLAND = {"stores", "is_held", "quota_bytes", "is_full", "state_bytes", "object_bytes"}
+ABOUT_THE_ISLAND |= {"level", "offered_level", "keeps_level"}
 
 
 def test_each_reported_field_reaches_users():

@@ -226,7 +226,7 @@ def simulated_loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedLoop]:
     """Yield the event loop to run everything in, with Ray stubbed out and randomness seeded."""
     loop = SimulatedLoop()
     surroundings = Surroundings("node", "127.0.0.1", None, False, False, end_own_process)
-    monkeypatch.setattr("paxos_ray.citizen.endpoints.ray_surroundings", lambda: surroundings)
+    monkeypatch.setattr("paxos_ray.citizen.endpoints.ray_surroundings", lambda _: surroundings)
     store = SimpleNamespace(get=lambda held, timeout: held)
     monkeypatch.setattr("paxos_ray.citizen.snapshots.chunks.on_ray", store)
     monkeypatch.setattr("ray.is_initialized", lambda: True)  # all callees are in this process

@@ -57,6 +57,7 @@ PARTS = {
         "released/test_orders.py",
         "released/test_pipelines.py::test_runs_go_on_through_a_live_upgrade[oldest]",
         "released/test_programs.py",
+        "released/test_rollback.py",
         "released/test_upgrade.py",
         "released/test_window.py",
         "test_examples.py",

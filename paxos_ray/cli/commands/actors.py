@@ -49,7 +49,7 @@ from paxos_ray.cli.options import (
     integer,
     number,
 )
-from paxos_ray.cli.output.advice import on_timeout, quoted_command
+from paxos_ray.cli.output.advice import if_unfinished, quoted_command
 from paxos_ray.cli.output.render import (
     print_json,
     print_row,
@@ -397,7 +397,7 @@ def scale(
     with cluster.running(address):
         actors = find_actors(name, group, timeout)
         folders.require_program(name, "scaling")
-        with on_timeout(lambda: f"Scaling continues: {shows} shows its progress."):
+        with if_unfinished(lambda: f"Scaling continues: {shows} shows its progress."):
             actors.scale(hosts, timeout_s=timeout)
         status = within(timeout, actors.status)
     if as_json:

@@ -163,6 +163,10 @@ _RUNNING: Entries = {
     "renew": Command(
         "commands.islands:renew", "Replace all of an island's citizens and hosts, one at a time."
     ),
+    "raise-level": Command(
+        "commands.islands:raise_level",
+        "Commit to an upgrade that was made with renew --keep-level.",
+    ),
     "shutdown": Command(
         "commands.islands:shutdown",
         "Shut down an island. Its state is lost unless it is stored.",

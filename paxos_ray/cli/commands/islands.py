@@ -1,4 +1,4 @@
-"""The `launch`, `scale`, `autoscale`, `renew`, `status` and `shutdown` commands."""
+"""The commands that launch, scale, upgrade, show and shut down an island."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ def scale(
     folders.require_cluster(address, "scale", name)
     with cluster.running(address):
         island = secret.attach(name)
-        with advice.on_timeout(lambda: advice.scaling(island, citizens, address)):
+        with advice.if_unfinished(lambda: advice.scaling(island, citizens, address)):
             island.scale(citizens, timeout_s=timeout)
         scaled = island.status()
     _show(scaled, as_json)
@@ -194,20 +194,58 @@ def renew(
     address: ClusterAddress = None,
     timeout: Timeout = 600.0,
     as_json: Json = False,
+    keep_level: Annotated[
+        bool,
+        typer.Option(
+            "--keep-level",
+            help="Keep the current feature level until `paxos-ray raise-level`, so that you can "
+            "still roll back.",
+        ),
+    ] = False,
+    stop: Annotated[
+        bool,
+        typer.Option("--stop", help="Stop a renewal from replacing more citizens."),
+    ] = False,
 ) -> None:
     """Replace all of an island's citizens and hosts, one at a time.
 
     The replacements run the version of paxos_ray that is currently installed on their nodes, so use
     this command to upgrade an island after installing a new release. --timeout is extended while
-    hosts wait for their running turns.
+    hosts wait for their running turns. After Ctrl-C or a timeout, the island continues to replace
+    its citizens until you use --stop.
     """
+    if stop and keep_level:
+        raise CommandError("--stop cannot be combined with --keep-level", Exit.USAGE)
     folders.require_cluster(address, "renew", name)
     with cluster.running(address):
         island = secret.attach(name)
-        with advice.on_timeout(lambda: advice.renewing(name, address)):
-            island.renew(timeout_s=timeout, progress=True)  # show progress even in a CI log
+        with advice.if_unfinished(lambda: advice.renewing(island, address)):
+            if not stop:  # show progress even in a CI log
+                island.renew(timeout_s=timeout, progress=True, keep_level=keep_level)
+            elif island.stop_renewal(timeout_s=timeout):
+                say(f"The renewal of the island {name} is stopped.")
+            else:
+                say(f"The island {name} is not replacing citizens.")
         renewed = island.status()
     _show(renewed, as_json)
+
+
+def raise_level(
+    name: IslandName, address: Address = None, timeout: Timeout = TIMEOUT_S, as_json: Json = False
+) -> None:
+    """Commit to an upgrade that was made with renew --keep-level.
+
+    Raises the island's feature level, which enables the new release's features. This cannot be
+    undone: afterward, the only way back to the earlier release is to restore a backup.
+    """
+    with cluster.running(address):
+        island = secret.attach(name)
+        folders.require_program(name, "raising the level")
+        level = island.raise_level(timeout_s=timeout)
+    if as_json:
+        print_json({"island": name, "level": level})
+    else:
+        say(f"The island {name} uses feature level {level}.")
 
 
 def status(

@@ -79,7 +79,7 @@ def recover(
         if not dry_run:
             if prospect.refused is None and not prospect.lives and not yes:
                 _confirm(prospect)
-            with advice.on_timeout(lambda: advice.recovering(name, secret.current(), address)):
+            with advice.if_unfinished(lambda: advice.recovering(name, secret.current(), address)):
                 prospect = paxos_ray.recover(
                     name,
                     accept_loss=True,

@@ -1,4 +1,4 @@
-"""Hints about which command to run next and whether work continues after a timeout."""
+"""Hints about which command to run next and whether work continues without the command."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import paxos_ray
 from paxos_ray.cli.exit_codes import CommandError, Exit
+from paxos_ray.cli.output.render import say
 
 _STATUS_TIMEOUT_S = 10.0
 
@@ -31,6 +32,20 @@ def on_timeout(advise: Callable[[], str]) -> Iterator[None]:
         raise CommandError(str(error), Exit.TIMEOUT, advise()) from None
 
 
+@contextmanager
+def if_unfinished(advise: Callable[[], str]) -> Iterator[None]:
+    """Act like `on_timeout`, and also print the advice after Ctrl-C or SIGTERM.
+
+    Use this for work that the island continues without the command.
+    """
+    try:
+        with on_timeout(advise):
+            yield
+    except (KeyboardInterrupt, SystemExit):
+        say(f"paxos-ray: interrupted. {advise()}", style="yellow")
+        raise
+
+
 def scaling(island: paxos_ray.Island, citizens: int, address: str | None) -> str:
     """Return advice for an island that did not scale to `citizens` in time."""
     status_command = quoted_command("status", island.name, address=address)
@@ -47,12 +62,27 @@ def scaling(island: paxos_ray.Island, citizens: int, address: str | None) -> str
     return f"The island continues to scale: {status_command} shows its progress, {stop} stops it."
 
 
-def renewing(name: str, address: str | None) -> str:
-    """Return advice for an island that did not replace all its citizens in time."""
-    status_command = quoted_command("status", name, address=address)
+def renewing(island: paxos_ray.Island, address: str | None) -> str:
+    """Return advice for a renewal that this command has stopped waiting for."""
+    from paxos_ray.island.viewer import Viewer  # slow to import
+
+    status_command = quoted_command("status", island.name, address=address)
+    stop = quoted_command("renew", island.name, "--stop", address=address)
+    try:
+        is_renewing = bool(Viewer(island).left_to_renew())
+    except paxos_ray.PaxosError:
+        return f"The renewal may continue: check with {status_command}. {stop} stops it."
+    if not is_renewing:
+        again = quoted_command("renew", island.name, address=address)
+        return (
+            "No citizens are being replaced now, but the renewal may be incomplete: "
+            f"{status_command} shows the feature level and any different releases, and {again} "
+            "starts over."
+        )
     return (
         "The island continues to replace its citizens, one at a time, and serves its clients "
-        f"meanwhile: {status_command} shows its progress. This cannot be stopped."
+        f"meanwhile: {status_command} shows its progress, and {stop} stops it. Without "
+        "--keep-level, an upgrade cannot be rolled back once the last citizen is replaced."
     )
 
 

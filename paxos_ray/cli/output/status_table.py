@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from paxos_ray import redact_url
 from paxos_ray.cli.commands.actor_lookup import key_json
+from paxos_ray.cli.output.advice import quoted_command
 from paxos_ray.cli.output.events import STYLES, show_event
 from paxos_ray.cli.output.render import (
     beginning,
@@ -20,6 +21,7 @@ from paxos_ray.cli.output.render import (
     table,
 )
 from paxos_ray.cli.ui.texts import limit_remarks, limit_texts, retention_texts
+from paxos_ray.island.releases import differences, processes_of
 from paxos_ray.machines.values.reprs import byte_size
 
 if TYPE_CHECKING:
@@ -67,6 +69,7 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         "citizens": [fields_json(citizen) for citizen in status.citizens],
         "actors": [actors_json(group) for group in status.actors],
         **fields_json(status, "waiting_messages", "dead_messages", "held", *SIZE_FIELDS),
+        **fields_json(status, "level", "keeps_level"),
         "events": [fields_json(event) for event in status.events],
     }
 
@@ -238,8 +241,21 @@ def notes(status: IslandStatus) -> Iterator[str]:
         yield f"archived in {redact_url(status.archive.url)}{behind}"
     if selector := status.label_selector:
         yield f"only on nodes with {', '.join(f'{name}={selector[name]}' for name in selector)}"
+    yield from release_notes(status)
     if len(status.nodes) > 1:
         yield _placement(status)
+
+
+def release_notes(status: IslandStatus) -> list[str]:
+    """Return lines with the feature level and the release, or each process's if they differ."""
+    processes = processes_of(status)
+    different = differences(processes)
+    parts = [f"paxos_ray {processes[0].release}"] if processes and not different else []
+    if status.level is not None:
+        parts.append(f"feature level {status.level}")
+    if status.keeps_level:
+        parts.append(f"kept until {quoted_command('raise-level', status.name)}")
+    return [", ".join(parts), *different] if parts else different
 
 
 def state_size(status: IslandStatus) -> str:

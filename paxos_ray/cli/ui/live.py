@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import paxos_ray
 from paxos_ray.cli import secret
-from paxos_ray.cli.output.status_table import state_size
+from paxos_ray.cli.output.status_table import release_notes, state_size
 from paxos_ray.cli.ui import actors, objects, runs, texts
 from paxos_ray.cli.ui.action_endpoints import action_endpoints
 from paxos_ray.cli.ui.actions import command_of, parse_action
@@ -318,6 +318,7 @@ def _overview(name: str, known: KnownState, most_events: int | None) -> dict[str
         "safety": _safety(heading["health"], status, known, now)._asdict(),
         "nodes": [asdict(node) for node in nodes_of(status, known.events, incidents, now)],
         "alarms": [] if known.error else [texts.plain(line) for line in status.alarms],
+        "releases": [texts.plain(line) for line in release_notes(status)],
         "underway": [] if known.error else [texts.plain(line) for line in status.underway],
     }
 

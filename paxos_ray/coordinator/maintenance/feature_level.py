@@ -1,7 +1,8 @@
 """Raises an island's feature level when all citizens support a higher one.
 
 During a renewal, an island has citizens from two releases. Its level stays the same until the last
-citizen on the older release has left. See `paxos_ray.machines.level`.
+citizen on the older release has left, or for as long as the citizens keep it. See
+`paxos_ray.machines.level` and `paxos_ray.citizen.kept_level`.
 """
 
 from __future__ import annotations
@@ -9,16 +10,19 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
-from paxos_ray.machines import FIRST, encode_raise
+from paxos_ray.machines import FIRST, LEVEL, encode_raise
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.transport.ray_internals import store_kept_level
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.errors import older_citizens_error
+from paxos_ray.wire.errors import UpgradeNeeded, older_citizens_error
 from paxos_ray.wire.events import sentence
 from paxos_ray.wire.messages import ClientAnswer
+from paxos_ray.wire.requests import KeepLevel
 
 log = logging.getLogger("paxos_ray")
 
@@ -50,6 +54,37 @@ async def raise_feature_level(router: Router) -> None:
             router.events.record("upgraded", "info", text, id=f"upgraded {common}")
 
 
+async def stop_keeping_level(router: Router, membership: Membership) -> int | None:
+    """Let the citizens offer their highest level. Returns it once it is in use, or else None.
+
+    Raises `UpgradeNeeded` and changes nothing if a citizen's release prevents a higher level.
+    """
+    await _call_leader(router, messages.READ, seal([]))
+    ids = () if router.government is None else router.government.citizens
+    members = [router.members[id] for id in ids if id in router.members]
+    introductions = list(filter(None, await asyncio.gather(*map(membership.introduce, members))))
+    if not ids or len(introductions) < len(ids):
+        return None
+    level = min(each.supported_level for each in introductions)
+    if level <= router.level < max(LEVEL, *(each.supported_level for each in introductions)):
+        older = ", ".join(
+            f"{each.identity.id} runs {each.release} on the node {each.place}"
+            for each in introductions
+            if each.supported_level == level
+        )
+        raise UpgradeNeeded(
+            f"island {router.island!r} stays at feature level {router.level}, because {older}: "
+            "install the newer package on every node, and run `paxos-ray renew`"
+        )
+    if keeping := [m for m, each in zip(members, introductions, strict=True) if each.keeps_level]:
+        await asyncio.to_thread(store_kept_level, router.republic, 0)
+        for member in keeping:
+            await router.citizens.attempt(member, member.citizen.request(KeepLevel(level=0)))
+        return None  # the next call's introductions show the result
+    router.changed.notify()
+    return router.level if router.level >= level else None
+
+
 def _report_older_citizens(router: Router) -> bool:
     """Return whether any citizens are too old for this coordinator, recording an event if so.
 
@@ -70,7 +105,7 @@ def _report_older_citizens(router: Router) -> bool:
 
 
 def _common_level(router: Router, government: Government) -> int:
-    """Return the highest level that all citizens support, or `FIRST` until all have reported."""
+    """Return the highest level that all citizens offer, or `FIRST` until all have reported."""
     members = [router.members.get(id) for id in government.citizens]
     introductions = [None if member is None else member.introduction for member in members]
     return min(introduction.level if introduction else FIRST for introduction in introductions)

@@ -17,7 +17,7 @@ from paxos_ray.citizen.recovery import precedes
 from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.disks import Disks
-from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining
+from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining, Rejection
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S, list_files, start_again
@@ -31,6 +31,7 @@ from paxos_ray.storage.inventory import plan_restart
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
+from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.events import counted, sentence
 from paxos_ray.wire.reports import Introduction, IslandReport
 from paxos_ray.wire.settings import TargetSize
@@ -39,6 +40,7 @@ log = logging.getLogger("paxos_ray")
 
 _CHECK_INTERVAL_S = 0.5
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
+_RENEWAL_CALLER_TIMEOUT_S = 10.0  # how long a failed renewal waits for its caller to ask
 MAX_STARTING = MAX_REQUESTS  # concurrent launches; Ray starts few at a time, and each can expire
 _MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, regardless of file size
 _LARGE_FILE_BYTES = 1 << 30  # the size at which a dead voter's file is worth searching for
@@ -56,6 +58,7 @@ class Membership:
         self._router = router
         self._leaving: dict[str, str] = {}  # citizen ID -> why it is leaving
         self._to_renew: dict[str, None] = {}  # the citizens to replace, one at a time
+        self._renewal_failure: Rejection | None = None  # until the renewal is abandoned
         self._failed: set[str] = set()  # citizens that returned but cannot install the state
         self._moving: str | None = None  # the citizen that leaves once its replacement joins
         self._alive: dict[str, str] = {}  # each live citizen's node
@@ -66,6 +69,7 @@ class Membership:
         clock = asyncio.get_running_loop().time
         self.nodes = Nodes(router.island, placement.Needs.of_citizen(router.settings), clock)
         self.joining = Joining(router, lambda: self.target, self.nodes)
+        self.joining.on_old_package = self._fail_renewal
         self._disks = Disks(router.settings.storage, clock)
         self._no_room = ""  # why a missing citizen cannot be launched
         self._granted_for = TargetSize(-1, 0)  # the target at the last `_launch_limit` refill
@@ -121,8 +125,12 @@ class Membership:
     def renew(self, ids: Iterable[str]) -> None:
         """Replace these citizens one at a time, with the leader last.
 
-        Each leaves after its replacement has joined.
+        Each leaves after its replacement has joined. The caller repeats this call while it waits.
+        If a replacement's release was too old, abandons the renewal and raises `UpgradeNeeded`.
         """
+        if (failure := self._renewal_failure) is not None:
+            self._abandon_renewal()
+            raise UpgradeNeeded(f"the renewal was abandoned, because {failure.why}")
         ids = [*self._to_renew, *ids]
         government = self._router.government
         if government is not None:  # forget those that have left
@@ -136,6 +144,17 @@ class Membership:
         self._to_renew = dict.fromkeys(ids)
         self._router.changed.notify()
 
+    def _fail_renewal(self, rejection: Rejection) -> None:
+        """Mark a renewal as failed. It stays pending, or its caller would take it for complete."""
+        if self.left_to_renew() and self._renewal_failure is None:
+            self._renewal_failure = rejection
+
+    def _abandon_renewal(self) -> None:
+        self._to_renew, self._moving, self._renewal_failure = {}, None, None
+        text = "The renewal was abandoned, because a node's paxos_ray is too old for the island."
+        self._router.events.record("renewal", "warning", text)
+        self._router.changed.notify()
+
     @property
     def shaped(self) -> bool:
         """Whether the island is stable at its target size.
@@ -143,14 +162,14 @@ class Membership:
         No voter may be known to be silent, and no citizen may be joining, leaving or awaiting
         replacement. Users see `confirmed_progress` instead.
         """
-        return self._is_complete() and not self._left_to_renew()
+        return self._is_complete() and not self.left_to_renew()
 
     @property
     def is_calm(self) -> bool:
         """Whether the island is `shaped`, and no citizen is about to move."""
         return self.shaped and self._moving is None
 
-    def _left_to_renew(self) -> list[str]:
+    def left_to_renew(self) -> list[str]:
         """Return the citizens still awaiting replacement, in the order that they will leave."""
         government = self._router.government
         if government is None or not self._to_renew:
@@ -179,7 +198,7 @@ class Membership:
         leaving = [f"{id} {state}" for id, state in self._leaving.items()]
         ignored = self._router.failure_handler.refused.items()
         refused = [f"{id} is ignored: {why}" for id, why in ignored]
-        errors, to_renew = self.joining.errors, self._left_to_renew()
+        errors, to_renew = self.joining.errors, self.left_to_renew()
         if to_renew:
             leaving.append(f"to be replaced, one at a time: {', '.join(to_renew)}")
         if self._no_room:
@@ -234,11 +253,14 @@ class Membership:
                 if is_lost and id not in government.acclimated:
                     self._leave(id, "is being removed")
         arriving = [id for id in joining.pending if id not in government.citizens]
+        if self._renewal_failure and self._renewal_failure.age_s > _RENEWAL_CALLER_TIMEOUT_S:
+            self._abandon_renewal()
         self._move(alive)
         wanted = self.target.citizens + (self._moving is not None)
         surplus = len(alive) + len(arriving) - wanted
         if has_majority:  # otherwise no citizen can join
             await self._launch(-surplus)
+        surplus -= len(arriving)  # no citizen makes way for one that has not arrived
         if surplus > 0 and self.target.citizens < 3:  # the leader will be the only voter
             if await self._hand_over_before_leaving(government, alive):
                 return
@@ -465,7 +487,7 @@ class Membership:
                 self._note_vacancies(self._alive, [self._moving])
 
     def _next_to_move(self, alive: list[str]) -> str | None:
-        if to_renew := self._left_to_renew():
+        if to_renew := self.left_to_renew():
             return to_renew[0]
         if not self.may_move():
             return None

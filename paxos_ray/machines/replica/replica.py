@@ -650,7 +650,10 @@ def _digests(parts: dict[str, Any], level: int) -> Generator[None, None, dict[st
 
 
 def _level_too_high(level: int) -> str:
-    return f"feature level {level} needs a newer paxos_ray: this one knows levels up to {LEVEL}"
+    return (
+        f"feature level {level} needs a newer paxos_ray: this one knows levels up to {LEVEL}. "
+        "Install the newer release, or restore a backup from before the upgrade"
+    )
 
 
 def _ids(value: Any) -> tuple[str, ...]:

@@ -22,6 +22,7 @@ from tests.cli.statuses import HEALTHY
 @pytest.fixture
 def island(monkeypatch: pytest.MonkeyPatch) -> Mock:
     island = Mock(_client=Mock(island="shop", level=FIRST))
+    island.name = "shop"
     island.status.return_value = HEALTHY
     monkeypatch.setattr(cluster, "is_available", lambda _: True)
     monkeypatch.setattr(cluster, "running", lambda _: nullcontext(Mock(address="here:1")))
@@ -88,7 +89,7 @@ def test_launch_does_not_wait_for_ever_for_a_silent_host(
 def test_renew_shows_its_progress_on_a_pipe(
     program: Any, island: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def renew(timeout_s: float, progress: bool | None = None) -> None:
+    def renew(timeout_s: float, progress: bool | None = None, **_: object) -> None:
         with display("renewal", progress) as report:
             report("c3 catches up")
 
@@ -97,3 +98,39 @@ def test_renew_shows_its_progress_on_a_pipe(
     ran = program("renew", "shop", "--json")
     assert (ran.code, ran.err) == (0, "renewal: c3 catches up\n")
     assert json.loads(ran.out)["island"] == "shop"
+
+
+@pytest.mark.parametrize(
+    ("interrupt", "code"), [(KeyboardInterrupt(), 130), (SystemExit(143), 143)], ids=["int", "term"]
+)
+@pytest.mark.parametrize(
+    ("remaining", "advice"),
+    [(("c0",), "`paxos-ray renew shop --stop` stops it"), ((), "may be incomplete")],
+)
+def test_an_interrupted_renewal_says_whether_it_continues(
+    program: Any,
+    island: Mock,
+    monkeypatch: pytest.MonkeyPatch,
+    interrupt: BaseException,
+    code: int,
+    remaining: tuple[str, ...],
+    advice: str,
+) -> None:
+    monkeypatch.setattr("paxos_ray.island.viewer.Viewer.left_to_renew", lambda _: remaining)
+    island.renew.side_effect = interrupt
+    ran = program("renew", "shop")
+    assert ran.code == code and advice in " ".join(ran.err.split())
+
+
+def test_interrupted_scaling_says_how_to_stop_it(program: Any, island: Mock) -> None:
+    island.scale.side_effect = KeyboardInterrupt
+    island.status.return_value = replace(HEALTHY, population=5)
+    ran = program("scale", "shop", 5)
+    assert ran.code == 130 and "`paxos-ray scale shop 2` stops it" in " ".join(ran.err.split())
+
+
+def test_stopping_a_renewal_does_not_start_one(program: Any, island: Mock) -> None:
+    assert "is stopped" in program("renew", "shop", "--stop").err
+    assert program("renew", "shop", "--stop", "--keep-level").code == 2
+    island.stop_renewal.assert_called_once()
+    island.renew.assert_not_called()

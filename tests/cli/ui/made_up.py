@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from paxos_ray import CitizenStatus, IslandEvent, NodeStatus
+from paxos_ray.island.status import CoordinatorStatus
 from paxos_ray.wire.events import completed
 
 NOW = time.time()
@@ -38,6 +39,10 @@ def status(*, silent: str = "", **seats: Any) -> Any:
         object_bytes={},
         quota_bytes=None,
         full=False,
+        name="shop",
+        coordinator=CoordinatorStatus(1, "a"),
+        level=21,
+        keeps_level=False,
     )
 
 

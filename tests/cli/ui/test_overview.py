@@ -27,6 +27,7 @@ def test_ended_alarms_collapse_and_do_not_displace_an_open_one(shop, browser):
     with PageServer("index.html", endpoints).in_background() as server:
         browser.get(server.url)
         until(browser, lambda: "Alarm about" in text_of(browser, ".recap"))
+        assert text_of(browser, ".picture .releases") == "feature level 21"
         recap = text_of(browser, ".recap")
         assert recap.count("Resolved") == 2
         assert "Run fix a." in recap
@@ -46,6 +47,7 @@ def test_an_embedded_island_shows_runs_first_and_its_archive(tmp_path, browser, 
         browser.get(server.url)
         until(browser, lambda: run.id in text_of(browser, ".view > :first-child"))
         until(browser, lambda: "writes are archived" in text_of(browser, ".answer.good"))
+        assert f"paxos_ray {paxos_ray.__version__}, feature level" in text_of(browser, ".resources")
         text = text_of(browser).lower()
         assert not any(word in text for word in ("voter", "replica", "leader", "not so far"))
         island.shutdown()

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from ray.exceptions import ActorDiedError
 
+from paxos_ray import UpgradeNeeded
+from paxos_ray.coordinator.health import health_of
 from paxos_ray.coordinator.membership import joining as joining_module
 from paxos_ray.coordinator.membership import membership as membership_module
 from paxos_ray.coordinator.membership.membership import Membership
@@ -16,7 +20,7 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings, TargetSize
-from tests.coordinator.fake_citizens import AWAY, FakeKill, Silent
+from tests.coordinator.fake_citizens import AWAY, INTRODUCTION, FakeKill, Silent
 from tests.coordinator.reports import report
 from tests.core.harness import government
 
@@ -158,10 +162,65 @@ def test_citizens_to_renew_are_forgotten_once_they_are_gone() -> None:
         membership = membership_of(router, TargetSize(1, 3))
         router.government = government("ab", "c", "", number=9, acclimated="abc")
         membership.renew("abc")
-        assert membership._left_to_renew() == [*"cba"]
+        assert membership.left_to_renew() == [*"cba"]
         router.government = government("bd", "e", "", number=12, acclimated="bde")
         membership.renew("abc")
-        assert list(membership._to_renew) == membership._left_to_renew() == ["b"]
+        assert list(membership._to_renew) == membership.left_to_renew() == ["b"]
+        router.close()
+
+    asyncio.run(run())
+
+
+def three_citizens(router: Router) -> Membership:
+    membership = membership_of(router, TargetSize(1, 3))
+    router.government = government("ab", "c", "", number=9, acclimated="abc")
+    for id in "abc":
+        router.members[id] = member = Member(id, Silent())
+        member.introduction = INTRODUCTION
+    return membership
+
+
+def test_no_citizen_makes_way_for_one_that_has_not_arrived() -> None:
+    """A restarted coordinator can find the replacement that a stopped renewal had launched."""
+
+    async def run() -> None:
+        router = Router("island", Settings())
+        membership = three_citizens(router)
+        membership.joining.pending["d"] = "is being launched"
+        left: list[str] = []
+        membership._leave = lambda id, why: left.append(id)  # type: ignore[method-assign]
+        await membership._reconcile()
+        assert left == []
+        router.close()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("has_caller", [True, False])
+def test_a_renewal_to_a_release_below_the_level_is_abandoned(
+    has_caller: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        router = Router("island", Settings())
+        router.level = 21
+        membership = three_citizens(router)
+        membership.renew("abc")
+        too_old = INTRODUCTION._replace(level=20, ray_address=("10.0.0.9", 1))
+        monkeypatch.setattr(membership.joining, "_await_launch", AsyncMock(return_value=too_old))
+        monkeypatch.setattr(router, "stop", AsyncMock())
+        await membership.joining._welcome(Member("d", Silent()))
+        assert not membership.shaped, "the caller would take the renewal for complete"
+        if has_caller:
+            with pytest.raises(UpgradeNeeded, match=r"10\.0\.0\.9 is too old.* restore a backup"):
+                membership.renew("abc")
+        else:
+            monkeypatch.setattr(membership_module, "_RENEWAL_CALLER_TIMEOUT_S", -1.0)
+            await membership._reconcile()
+        assert membership.is_calm
+        alarmed = replace(report(), old_package=membership.joining.old_package)
+        assert health_of("island", alarmed)[0] == "degraded"
+        membership.renew("abc")
+        assert membership.left_to_renew() == [*"cba"], "the node may have been fixed"
         router.close()
 
     asyncio.run(run())

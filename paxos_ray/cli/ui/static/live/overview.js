@@ -62,8 +62,8 @@ function lossNotice({ verdict, title, text }) {
   return notice(SAFETY[verdict].tone, lead, prose(text));
 }
 
-function resourcesCard({ nodes, underway }) {
-  const lines = [...nodes.flatMap(({ usage }) => usage), ...underway];
+function resourcesCard({ nodes, releases, underway }) {
+  const lines = [...nodes.flatMap(({ usage }) => usage), ...releases, ...underway];
   return html(
     "section",
     { class: "card resources" },

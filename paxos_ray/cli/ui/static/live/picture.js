@@ -3,7 +3,7 @@
 import { html } from "../dom.js";
 import { clock, number } from "./format.js";
 import { href } from "./route.js";
-import { icon, incidentNumber } from "./symbols.js";
+import { icon, incidentNumber, prose } from "./symbols.js";
 
 const NOTABLE_LAG = 100; // entries; under load, every replica is a few behind
 
@@ -28,6 +28,7 @@ export function picture({
   id,
   nodes,
   incidents,
+  releases,
   underway,
   seen_at: seenAt,
   is_current: isCurrent,
@@ -44,6 +45,7 @@ export function picture({
       { class: "nodes" },
       nodes.map((each) => node(each, id, incidents)),
     ),
+    releases.map((line) => html("p", { class: "muted releases" }, prose(line))),
     underway.map((change) => html("p", { class: "muted underway" }, `In progress: ${change}`)),
   );
 }

@@ -1,0 +1,159 @@
+"""The part of `Island.renew` that replaces the citizens, and ways to stop it or keep the level.
+
+The coordinator does the replacing, so it continues if the caller exits. During an upgrade, that
+coordinator still runs the earlier release. This module therefore uses only calls that such a
+coordinator understands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+import ray
+
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.core.government import Government
+from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, Control, with_grace
+from paxos_ray.island.events import tell_coordinator
+from paxos_ray.island.progress import left_to_renew
+from paxos_ray.island.relay_renewal import restart_coordinator
+from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.older_releases import citizens_of
+from paxos_ray.transport.ray_calls import actors_of, call_ray
+from paxos_ray.transport.ray_internals import store_kept_level
+from paxos_ray.wire.errors import NotAdmitted, Superseded, UpgradeNeeded, old_package_text
+from paxos_ray.wire.events import counted, event_now
+from paxos_ray.wire.legacy_texts import outdated_newcomers
+from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.requests import KeepLevel
+from paxos_ray.wire.settings import CITIZEN, TargetSize
+
+
+def keep_current_level(control: Control, deadline: Deadline) -> None:
+    """Keep the island at its feature level until `Island.raise_level`. See `citizen.kept_level`.
+
+    Raises `Superseded` if the level rises first, as it can at the end of an earlier renewal.
+    """
+    client, progress = control.client, control.progress(deadline)
+    level = _read_level(control, deadline)
+    call_ray(store_kept_level, progress.republic, level)
+    calls = [citizen.request(KeepLevel(level=level)) for citizen in citizens_of(client.link)]
+    responded_by = Deadline(deadline.left_s(at_most=ATTEMPT_TIMEOUT_S))
+    for call in calls:
+        # Citizens on an earlier release reject the request, but they offer no higher level.
+        with suppress(UpgradeNeeded, CallFailed, NotAdmitted):
+            call.get(responded_by.left_s(at_least=0.01))
+    _reissue_target(control, progress.target, deadline)
+    if (risen := _read_level(control, deadline)) > level:
+        raise Superseded(
+            f"the feature level of island {client.island!r} rose to {risen} before it could be kept"
+        )
+    text = f"Feature level {level} stays in use until it is raised on request."
+    tell_coordinator(control, event_now("renewal", "info", text))
+
+
+def replace_citizens(
+    control: Control, ids: tuple[str, ...], timeout_s: float, deadline: Deadline, show: bool | None
+) -> Government:
+    """Have the coordinator replace these citizens, and wait until it has.
+
+    Raises `UpgradeNeeded` if a node's release is too old for the island's feature level, and
+    otherwise raises like `Control.await_target`.
+    """
+    island, start = control.client.island, control.progress(deadline)
+
+    def poll(news: int) -> Progress:
+        progress = control.progress(with_grace(deadline), news)
+        if progress.target > start.target:  # checked first, so that a stopped renewal stays stopped
+            raise Superseded(
+                f"renewal of island {island!r}: another client has since stopped it, restarted it, "
+                f"or set the target to {progress.target.citizens} citizens"
+            )
+        _check_newcomers(control, start, progress, deadline)
+        if progress.government is not None and progress.government.citizens.keys().isdisjoint(ids):
+            return progress
+        # Resend on every poll, because a restarted coordinator forgets the request.
+        control.ask("renew", with_grace(deadline), ids)
+        return replace(progress, shaped=False)
+
+    task = f"renewal of island {island!r}"
+    try:
+        return control.await_target(task, start.target, timeout_s, show, poll, deadline)
+    except KeyboardInterrupt as interrupt:
+        interrupt.add_note(f"The {task} continues. To stop it, call island.stop_renewal().")
+        raise
+
+
+def stop_replacing(
+    control: Control, timeout_s: float, deadline: Deadline, meanwhile: Callable[[], object] = bool
+) -> bool:
+    """Stop replacing citizens and wait for the target size. Returns whether there were any left.
+
+    `meanwhile` is called while no coordinator is running.
+    """
+    control.ask("alive", deadline)  # an acting deputy would not know about the renewal
+    progress = control.progress(deadline)
+    remaining = left_to_renew(progress)
+    if not remaining:
+        return False
+    # If a replacement has started, the island has one citizen too many. The newest one leaves.
+    constituents = () if progress.government is None else progress.government.constituents
+    voters = () if progress.government is None else progress.government.parliament
+    arriving = [id for id in progress.living if id not in (*voters, *constituents)]
+    newest_first = (*arriving, *reversed(constituents), *reversed(voters))
+    leaving = tuple(id for id in newest_first if id not in remaining)[:1]
+    target = _reissue_target(control, progress.target, deadline, leaving)
+    # A restart is the only way to make every release forget a renewal.
+    restart_coordinator(control, deadline, meanwhile)
+    task = f"stopping the renewal of island {control.client.island!r}"
+    government = control.await_target(task, target, timeout_s, False, deadline=deadline)
+    kept = counted(sum(id in government.citizens for id in remaining), "replica")
+    text = f"The renewal was stopped, with {kept} left to replace."
+    tell_coordinator(control, event_now("renewal", "info", text))
+    return True
+
+
+def _check_newcomers(
+    control: Control, start: Progress, progress: Progress, deadline: Deadline
+) -> None:
+    """Stop the renewal and raise `UpgradeNeeded` if a newcomer was too old since the `start`.
+
+    Coordinators from 0.17 on do that themselves.
+    """
+    island, government = control.client.island, progress.government
+
+    def kill_newcomers() -> None:
+        # The next coordinator would start to remove a citizen for one that can never join.
+        for id, actor in actors_of(island, CITIZEN).items():
+            if government is not None and id not in government.citizens:
+                call_ray(ray.kill, actor)
+
+    earlier = outdated_newcomers(start.underway)
+    for id, node in outdated_newcomers(progress.underway).items():
+        if id not in earlier:
+            stop_replacing(control, deadline.left_s(), deadline, kill_newcomers)
+            why = old_package_text(island, node, _read_level(control, deadline))
+            raise UpgradeNeeded(f"the renewal was abandoned, because {why}")
+
+
+def _reissue_target(
+    control: Control, target: TargetSize, deadline: Deadline, leaving: tuple[str, ...] = ()
+) -> TargetSize:
+    """Set the same target under a new version.
+
+    The coordinator then asks all citizens for new introductions, and other callers of `renew` stop
+    waiting and resending their request. An autoscaled target cannot name `leaving` citizens.
+    """
+    if target.autoscale is not None:
+        return control.set_target("autoscale", target, deadline, target.autoscale)
+    return control.set_target("want", target, deadline, target.citizens, leaving)
+
+
+def _read_level(control: Control, deadline: Deadline) -> int:
+    """Return the current feature level, which every response from the leader includes."""
+    limit_s = deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)
+    control.client.read((REGISTRY, "actors", ())).result(limit_s)
+    return control.client.level

@@ -1,0 +1,21 @@
+"""Both copies of a kept feature level stay readable."""
+
+from pathlib import Path
+
+import pytest
+
+from paxos_ray.storage.file import decode_options
+from paxos_ray.transport.ray_internals import stored_kept_level
+
+
+def test_the_level_in_a_citizen_file_is_read() -> None:
+    options = decode_options(
+        Path(__file__).with_name("kept-level-1").joinpath("about").read_bytes()
+    )
+    assert options is not None and options[0].kept_level == 20
+
+
+def test_the_level_in_ray_is_read_even_after_a_recovery(monkeypatch: pytest.MonkeyPatch) -> None:
+    stored = {b"paxos_ray:kept-level-1:rome": b"20"}
+    monkeypatch.setattr("ray.experimental.internal_kv._internal_kv_get", stored.get)
+    assert [stored_kept_level(id) for id in ("rome", "rome+1-x", "troy")] == [20, 20, None]
