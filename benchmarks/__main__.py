@@ -529,6 +529,15 @@ def calm(json: Json = None, minutes: float = 10.0, busy: int = 8) -> None:
 
 
 @app.command()
+def soak(json: Json = None, minutes: float = 30.0) -> None:
+    """Measure the memory of three stored citizens during `--minutes` of light traffic."""
+    from benchmarks.soak import measure
+
+    console = Console(file=sys.stdout)  # keeps printing while Ray's output is hidden
+    _finish(measure(console, minutes), console, json)
+
+
+@app.command()
 def working(json: Json = None, trials: int = 5, demos: int = 3) -> None:
     """Compare an island with a plain actor on busy cores, and time the demo's failover."""
     from benchmarks.working import measure

@@ -77,6 +77,11 @@ def of_family_mib(pid: int) -> float:
     return total
 
 
+def resident_mib(pid: int) -> float:
+    """Return a process's resident memory in MiB, or 0 if it exited."""
+    return _status_mib(pid, "VmRSS")
+
+
 def shared_mib(pid: int) -> float:
     """Return the shared memory that a process has touched, such as Ray's object store, in MiB."""
     return _status_mib(pid, "RssShmem")

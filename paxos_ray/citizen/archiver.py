@@ -13,6 +13,7 @@ from itertools import takewhile
 from typing import Any
 
 from paxos_ray.citizen.apply_times import ApplyTimes
+from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.snapshots.rows import RowSource
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.citizen.value_archiver import ValueArchiver
@@ -68,20 +69,22 @@ _IDLE_BYTES = 200  # keep-alives and audits are smaller
 
 
 class _StateWrite:
-    """Writes a state to the archive in a dedicated thread.
+    """Writes a state to the archive in the background.
 
     Attributes:
         begins_span: Whether this state starts a new span of the archive.
         log_bytes: The size of the log between the previous state and this one.
     """
 
-    def __init__(self, begins_span: bool, log_bytes: int, work: Callable[[], None]) -> None:
+    def __init__(
+        self, background: Background, begins_span: bool, log_bytes: int, work: Callable[[], None]
+    ) -> None:
         self.begins_span, self.log_bytes, self.begun_at = begins_span, log_bytes, datetime.now(UTC)
         self.error: Exception | None = None
         self._work = work
-        self._thread = threading.Thread(target=self._run, name="archived state", daemon=True)
+        self._ended = threading.Event()
         try:
-            self._thread.start()
+            background.start("archived state", self._run)
         except RuntimeError:  # for example, while a program with an embedded island exits
             self._run()
 
@@ -90,12 +93,12 @@ class _StateWrite:
             self._work()
         except Exception as error:  # noqa: BLE001 - the write is retried
             self.error = error
+        finally:
+            self._ended.set()
 
     def ended(self, wait: bool) -> bool:
-        """Return whether the thread has finished. If `wait` is true, join it first."""
-        if wait and self._thread.is_alive():
-            self._thread.join()
-        return not self._thread.is_alive()
+        """Return whether the write has finished. If `wait` is true, wait for it first."""
+        return self._ended.wait(None if wait else 0)
 
 
 class Archiver:
@@ -140,6 +143,7 @@ class Archiver:
         self._has_state = False  # whether the span has a state
         self._has_values = False  # whether the large values from before `_top` are archived
         self._state_write: _StateWrite | None = None
+        self._background = Background()
         self._write_state_after = 0.0
         self._state_written_at = datetime.now(UTC)
         self._log_bytes = 0  # log size since the last state
@@ -256,6 +260,7 @@ class Archiver:
         """
         self.give_up()
         with self._write_lock:
+            self._background.stop()
             if self._state_write is not None:
                 self._state_write.ended(wait=True)
 
@@ -485,6 +490,7 @@ class Archiver:
             self._state_bytes = draft.size
 
         self._state_write = _StateWrite(
+            self._background,
             begins_span,
             self._log_bytes,
             lambda: self._writer.write_state(position, span, begins_span, fill, lambda: until),

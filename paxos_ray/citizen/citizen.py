@@ -563,6 +563,7 @@ class Citizen:
             self.scrubber.stop()
         if self.archiver is not None:
             self.archiver.close()
+        self.state.background.stop()
         self._clock.stop()
         self._leader_reads.close()
         self.state.applied_log.event_feed.close()

@@ -7,7 +7,6 @@ advance log time.
 from __future__ import annotations
 
 import logging
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -15,6 +14,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import TypeVar
 
+from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.digests import DigestMaker
 from paxos_ray.citizen.fork import run_in_fork, start_in_fork
 from paxos_ray.citizen.object_process.migration import prepare_move
@@ -34,6 +34,7 @@ log = logging.getLogger("paxos_ray")
 
 _T = TypeVar("_T")
 _KEPT_AUDITS = 4
+_MAX_THREADS = 32  # for each kind of job; most only wait for another process
 _MAX_WAIT_MS = 86_400_000
 """A citizen checks for due work at least once a day, since users can request any delay."""
 
@@ -66,7 +67,9 @@ class Maintenance:
         lock: AbstractContextManager[None],
         state_file: OwnStateFile | None = None,
         may_fork: bool = True,
+        background: Background | None = None,
     ) -> None:
+        self._background = background or Background()
         self._lock = lock
         self._state_file = state_file
         self._may_fork = may_fork
@@ -108,7 +111,7 @@ class Maintenance:
         else:
             journal = deployed.checkpoints.journal
             done = partial(self._on_checkpoint, deployed, journal, len(journal))
-            self._in_background(lambda: _start_checkpoint(deployed), done, "checkpoint")
+            self._in_background(lambda: _start_checkpoint(deployed), done, "object checkpoint")
 
     def checkpoint(self, replica: Replica, names: tuple[str, ...]) -> None:
         """Start new checkpoints of the named objects that have a journal.
@@ -208,7 +211,7 @@ class Maintenance:
         done: Callable[[_T | Exception], None],
         name: str,
     ) -> None:
-        """Call `start`, then run the function that it returns in a new thread.
+        """Call `start`, then run the function that it returns in the background.
 
         Finally, `done` is called with the result or exception while the lock is held.
 
@@ -228,7 +231,7 @@ class Maintenance:
 
         try:
             work = start()
-            threading.Thread(target=finish, name=name, daemon=True).start()
+            self._background.start(name, finish, _MAX_THREADS)
         except Exception as error:  # noqa: BLE001 - see above
             done(error)
 

@@ -101,7 +101,7 @@ class Persistence:
         the backlog is still being applied in steps.
         """
         self._held_back: Sequence[Outcome] = ()  # outcomes that are not durable yet
-        self._is_checkpointing = False  # whether a checkpoint thread is running
+        self._is_checkpointing = False  # whether a checkpoint is being written
         self._history_cut = NOTHING  # the history up to here stays in memory only
 
     def resume(self) -> None:
@@ -257,9 +257,8 @@ class Persistence:
 
     def _start_checkpoint(self) -> None:
         self._is_checkpointing = True
-        thread = threading.Thread(target=self._try_checkpoint, name="checkpoint", daemon=True)
         try:
-            thread.start()
+            self._state.background.start("checkpoint", self._try_checkpoint)
         except RuntimeError as error:  # too many threads: the next tick tries again
             if threading.main_thread().is_alive():  # Python cannot start threads during exit
                 log.warning("the checkpoint is postponed: %s", error)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.maintenance import Maintenance, new_replica
 from paxos_ray.citizen.recorder import RecordingLock
@@ -67,7 +68,9 @@ class CitizenState:
                 path, settings.storage_sync, limits.cache_bytes, self.end
             )
             self.on_failure.append(self.state_file.halt)
-        self.maintenance = Maintenance(self.lock, self.state_file, not surroundings.is_guest)
+        self.background = Background()
+        may_fork = not surroundings.is_guest
+        self.maintenance = Maintenance(self.lock, self.state_file, may_fork, self.background)
         tail, event_feed = LogTail(limits.stream_bytes), EventFeed(limits.event_bytes)
         replica = new_replica(self.state_file)
         self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush, self.end)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -92,10 +93,7 @@ class ValueService:
         lacking = self.store.lacking(keys)[:limit]
         votes = government is not None and state.identity.id in government.parliament
         if keys and votes and self._scrub_lock.acquire(blocking=False):
-            contents = list(keys)
-            threading.Thread(
-                target=self._scrub, args=(contents,), name="scrub", daemon=True
-            ).start()
+            state.background.start("value scrub", partial(self._scrub, list(keys)))
         return len(keys), list(map(tuple, lacking)), [keys[content] for content in lacking]
 
     def _scrub(self, contents: list[Content]) -> None:

@@ -26,6 +26,10 @@ from paxos_ray.wire.messages import EventRequest
 
 log = logging.getLogger("paxos_ray")
 
+_PICKLE_BUFFER_BYTES = 4096
+"""`pickle.dumps` shrinks a buffer of this size in place. Retaining a small result would leave a gap
+behind it that the next buffer does not fit into, so the tail retains a copy."""
+
 
 def end_process() -> None:
     """Exit immediately without cleanup. A replica with a bad state must not serve calls."""
@@ -157,6 +161,8 @@ class AppliedLog:
             return None
         self._operations += applied.fresh
         replies = encode_replies(applied.replies)
+        if len(replies) < _PICKLE_BUFFER_BYTES:
+            replies = bytes(memoryview(replies))
         self.tail.append(entry, applied.fresh, replies)
         return replies
 

@@ -12,4 +12,5 @@ def voter(tmp_path, monkeypatch):
     started = []
     yield OnlyVoter(tmp_path / "files", started)
     for each in started:
-        each.state.state_file.maintain(None).result(SOON_S)
+        if not each.state.has_ended:
+            each.state.state_file.maintain(None).result(SOON_S)

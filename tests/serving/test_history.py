@@ -55,3 +55,15 @@ def test_readers_get_the_same_answers_within_the_present_limits(before: int, aft
     assert answers(advance(new, later)) == answers(
         advance(advance(begun(after, 0), earlier), later)
     )
+
+
+@pytest.mark.parametrize(("size", "is_copied"), [(10, True), (100_000, False)])
+def test_the_tail_does_not_retain_a_shrunken_pickle_buffer(
+    size: int, is_copied: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Thousands of them would fragment the heap."""
+    pickled = pickle.dumps(bytes(size))
+    monkeypatch.setattr("paxos_ray.serving.applied_log.encode_replies", lambda _: pickled)
+    (record,) = advance(begun(1 << 20, 0), range(1, 2)).tail.records()
+    assert record.replies == pickled
+    assert (record.replies is not pickled) == is_copied

@@ -11,6 +11,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from sys import maxsize
 from typing import NamedTuple
@@ -87,7 +88,7 @@ class Scrubber:
         self._saved = read_record(self._path)
         # The citizen's lock guards the remaining fields.
         self._record = self._saved
-        self._thread: threading.Thread | None = None
+        self._job: Future[None] | None = None
         self._pending_since: float | None = None
         self._problem: str | None = None
         self._cleared = NOTHING  # cleared up to this erasure, except for rebuilding old files
@@ -129,14 +130,12 @@ class Scrubber:
     # -- the caller holds the citizen's lock --------------------------------------------------
 
     def start_if_pending(self) -> None:
-        """Start the background thread, if there is work for it."""
-        if not self.is_pending or self._thread is not None or self._stopped.is_set():
+        """Start the background job, if there is work for it."""
+        if not self.is_pending or self._job is not None or self._stopped.is_set():
             return
         self._note_erasure()
-        thread = threading.Thread(target=self._run, name="erasure scrub", daemon=True)
         with suppress(RuntimeError):  # no thread can start now; the next tick tries again
-            thread.start()
-            self._thread = thread
+            self._job = self._state.background.start("erasure scrub", self._run)
 
     def on_installed(self) -> None:
         """Start over with a donor's state, which the donor may not have scrubbed yet."""
@@ -168,10 +167,10 @@ class Scrubber:
     # -- the caller does not hold the lock ----------------------------------------------------
 
     def stop(self) -> None:
-        """Stop the background thread and wait for it to exit."""
+        """Stop the background job and wait for it to finish."""
         self._stopped.set()
-        if (thread := self._thread) is not None:
-            thread.join()
+        if (job := self._job) is not None:
+            wait([job])
 
     def finish(self, is_offline: bool = False) -> None:
         """Complete a pending scrub now, on an embedded island that accepts no more calls.
@@ -236,7 +235,7 @@ class Scrubber:
                         self._pending_since = noted_at if self.is_pending else None
         finally:
             with self._state.lock:
-                self._thread = None
+                self._job = None
 
     def _has_work(self) -> bool:
         return self.is_pending and not (self._stopped.is_set() or self._state.has_ended)
