@@ -23,7 +23,7 @@ def progress_of(router: Router, membership: Membership, news: int) -> Progress:
         republic=router.republic,
         settings=router.settings,
         target=membership.target,
-        shaped=membership.shaped,
+        shaped=membership.is_settled,
         government=router.government,
         living=tuple(member.id for member in router.members.values() if member.able),
         underway=tuple(membership.describe()),

@@ -221,7 +221,8 @@ class IslandStatus:
         events: The last few entries of `Island.events`.
         republic: The cluster ID. A recovery assigns a new one.
         population: The target number of citizens.
-        shaped: Whether the island has reached its target size and all voters have just responded.
+        shaped: Whether the island has reached its target size, no citizen is about to move, and all
+            voters have just responded.
         government: The current government, or None if there is none yet.
         governments: The number and leader of each of the last thousand governments that this
             coordinator has seen, oldest first.

@@ -202,7 +202,8 @@ def notes(status: IslandStatus) -> Iterator[str]:
     """Yield one-line notes: problems first, then ongoing changes, actors and settings."""
     yield from status.alarms
     yield from map(str, status.divergences)
-    if not status.shaped:
+    ready = 0 if status.government is None else len(status.government.acclimated)
+    if not status.shaped and (ready < status.population or not status.underway):
         yield "the island has not reached its target yet"
     yield from status.underway
     for citizen in status.citizens:

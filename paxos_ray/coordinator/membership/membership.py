@@ -12,6 +12,7 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 from paxos_ray.citizen.recovery import precedes
 from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
@@ -169,6 +170,15 @@ class Membership:
         """Whether the island is `shaped`, and no citizen is about to move."""
         return self.shaped and self._moving is None
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the island is `shaped` and will stay so, because no move is due or possible."""
+        government = self._router.government
+        if government is None or not self.shaped:
+            return False
+        moving = self._moving or self._next_to_move(_seniority(government))
+        return moving is None or bool(self._no_room)
+
     def left_to_renew(self) -> list[str]:
         """Return the citizens still awaiting replacement, in the order that they will leave."""
         government = self._router.government
@@ -201,6 +211,8 @@ class Membership:
         errors, to_renew = self.joining.errors, self.left_to_renew()
         if to_renew:
             leaving.append(f"to be replaced, one at a time: {', '.join(to_renew)}")
+        elif self._moving is not None:
+            leaving.append(f"{self._moving} leaves once a better placed citizen has joined")
         if self._no_room:
             joining.append(self._no_room)
         return [*silent, *joining, *leaving, *self._router.queue.notes(), *refused, *errors]
@@ -257,24 +269,43 @@ class Membership:
             self._abandon_renewal()
         self._move(alive)
         wanted = self.target.citizens + (self._moving is not None)
-        surplus = len(alive) + len(arriving) - wanted
         if has_majority:  # otherwise no citizen can join
-            await self._launch(-surplus)
-        surplus -= len(arriving)  # no citizen makes way for one that has not arrived
-        if surplus > 0 and self.target.citizens < 3:  # the leader will be the only voter
-            if await self._hand_over_before_leaving(government, alive):
-                return
-            if government.leader in alive and government.leader not in self.target.leaving:
-                alive.remove(government.leader)
-        while surplus > 0 and alive and self.can_spare(bool(self._leaving)):
-            surplus -= 1
-            leaving = next((id for id in self.target.leaving if id in alive), None)
-            leaving = leaving or placement.surplus(self.nodes.eligible, self._homes(alive))
-            alive.remove(leaving)
-            router.narrator.leaving[leaving] = "which has more than it needs"
-            self._leave(leaving, "is being removed")
+            await self._launch(wanted - len(alive) - len(arriving))
+        if len(alive) > wanted:  # arriving citizens may never start, so they displace nobody
+            await self._shrink(government, alive, len(alive) - wanted)
         if self.shaped:
             self._end_predecessors()
+
+    async def _shrink(self, government: Government, alive: list[str], surplus: int) -> None:
+        """Start removing up to `surplus` of the citizens in `alive`.
+
+        Voters leave one at a time, so that each choice reflects the latest failures.
+        """
+        if self.target.citizens < 3:  # the leader will be the only voter
+            if await self._hand_over_before_leaving(government, alive):
+                return
+            if government.leader not in self.target.leaving:
+                alive = [id for id in alive if id != government.leader]
+        members, nodes = self._router.members, self.nodes
+        requested = [id for id in self.target.leaving if id in alive][:surplus]
+        homes = self._homes(id for id in alive if id not in requested)
+        slow = [id for id in homes if members[id].is_slow]
+        unready = [id for id in homes if not members[id].able or id not in government.acclimated]
+        keep = len(alive) - surplus
+        chosen = placement.surplus(
+            nodes.eligible, homes, keep, self._seats, nodes.here, slow, unready
+        )
+        for id in (*requested, *chosen):
+            if id in government.parliament and self._leaving.keys() & government.parliament:
+                continue
+            if self.can_spare(bool(self._leaving)):
+                self._router.narrator.leaving[id] = "which has more than it needs"
+                self._leave(id, "is being removed")
+
+    @property
+    def _seats(self) -> int:
+        """The number of voters at the target size."""
+        return self._router.settings.seats(self.target.citizens)
 
     def _remove_failed(self, government: Government, alive: list[str]) -> None:
         """Remove a citizen that cannot install the state, once its replacement is ready.
@@ -416,7 +447,6 @@ class Membership:
             return
         if not self.nodes.eligible:  # this process has just started
             await self.nodes.refresh()
-        seats = self._router.settings.seats(self.target.citizens)
         for launched in range(
             self._launches_allowed(min(missing, MAX_STARTING - joining.starting))
         ):
@@ -426,7 +456,7 @@ class Membership:
             may_share = self._vacancies[place] if place < len(self._vacancies) else None
             occupied = [member.node for member in staying]
             without = self._disks.too_small()
-            while node := self.nodes.for_citizen(occupied, seats, may_share, without):
+            while node := self.nodes.for_citizen(occupied, self._seats, may_share, without):
                 copying = sum(m.node == node and m.id in joining.pending for m in staying)
                 if await self._disks.has_room(node, copying):
                     break
@@ -473,25 +503,55 @@ class Membership:
             elif (
                 not self.joining.pending
                 and len(alive) > self.target.citizens
+                and all(self._router.members[id].able for id in alive)
                 and self.can_spare(bool(self._leaving))
             ):
                 moving, self._moving = self._moving, None
-                alive.remove(moving)
-                why = "for the renewal" if moving in self._to_renew else "for one on a better node"
-                self._router.narrator.leaving[moving] = why
-                self._leave(moving, "is being removed, since another has joined in its place")
+                self._finish_move(moving, alive)
         elif self._is_complete():
             self._moving = self._next_to_move(alive)
             self._vacancies.clear()
             if self._moving in self._alive:
                 self._note_vacancies(self._alive, [self._moving])
 
+    def _finish_move(self, moving: str, alive: list[str]) -> None:
+        """Remove the citizen that has moved, or its replacement if that is badly placed."""
+        if self._is_replacement_misplaced(moving, alive):
+            leaving, why = alive[-1], "because its node would have had a majority of the voters"
+            state = "is being removed, since its node has enough voters"
+        else:
+            leaving, state = moving, "is being removed, since another has joined in its place"
+            why = "for the renewal" if moving in self._to_renew else "for one on a better node"
+        alive.remove(leaving)
+        self._router.narrator.leaving[leaving] = why
+        self._leave(leaving, state)
+
+    def _is_replacement_misplaced(self, moving: str, alive: list[str]) -> bool:
+        """Return whether finishing a move would needlessly gather a majority on one node.
+
+        Ray starts the replacement, the last of `alive`, on any node if the chosen one has died.
+        """
+        homes, nodes = self._homes(alive), self.nodes
+        home, newcomer = homes[moving], alive[-1]
+        excess = partial(placement.excess_voters, seats=self._seats)
+        if moving in self._to_renew:  # it has to leave, so only another attempt can do better
+            can_retry = any(node.id == home for node in nodes.needs.with_room(nodes.all))
+            at_home = excess({**homes, newcomer: home}, without=moving)
+            return can_retry and at_home < excess(homes, without=moving)
+        can_stay = any(node.id == home for node in nodes.eligible)
+        return can_stay and excess(homes, without=newcomer) < excess(homes, without=moving)
+
     def _next_to_move(self, alive: list[str]) -> str | None:
+        homes, seats = self._homes(alive), self._seats
         if to_renew := self.left_to_renew():
-            return to_renew[0]
+            excess = placement.excess_voters(homes, seats)
+            harmless = (
+                id for id in to_renew[:-1] if placement.excess_voters(homes, seats, id) <= excess
+            )
+            return next(harmless, to_renew[0])
         if not self.may_move():
             return None
-        misplaced = self.nodes.move(self._homes(alive), self._disks.too_small())
+        misplaced = self.nodes.move(homes, self._disks.too_small(), seats)
         return misplaced if self._can_leave(misplaced) else None
 
     def _can_leave(self, id: str | None) -> bool:

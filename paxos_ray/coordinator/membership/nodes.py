@@ -307,11 +307,13 @@ class Nodes:
         shunned = self.shunned()
         return placement.choose(self.eligible, occupied, self.here, shunned, may_share or 0, among)
 
-    def move(self, homes: Mapping[str, str], without: Container[str] = ()) -> str | None:
+    def move(
+        self, homes: Mapping[str, str], without: Container[str] = (), seats: int | None = None
+    ) -> str | None:
         """Return the ID of a citizen that should move to a node not in `without`, if any."""
         leaving = {node.id for node in self.all} - {node.id for node in self.eligible}
         targets = [node for node in self.targets(self.needs) if node.id not in without]
-        return placement.move(self.eligible, homes, self.here, targets, leaving)
+        return placement.move(self.eligible, homes, self.here, targets, leaving, seats)
 
     def choose(
         self,

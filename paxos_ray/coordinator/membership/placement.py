@@ -8,6 +8,7 @@ releasing its node, and dies when a spot node is reclaimed. This leads to the fo
 2. A replacement takes the best class that keeps the citizens as spread out as before.
 3. Any other process takes the best class that it fits.
 4. No process voluntarily moves to a worse class. It moves to a better one that has capacity.
+5. No voluntary move or removal gathers a majority of the voters on one node. See `excess_voters`.
 
 A head node that outranks all workers does not attract citizens that are spread across the workers.
 """
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
@@ -168,14 +170,17 @@ def move(
     coordinator: str | None = None,
     targets: Sequence[Node] | None = None,
     leaving: Collection[str] = (),
+    seats: int | None = None,
 ) -> str | None:
     """Return the ID of a citizen that should move, or None if all are well placed.
 
-    `homes` maps each citizen to its node, starting with the citizens that should preferably stay.
-    Citizens on the nodes in `leaving` move first, if there is any other node.
+    `homes` maps each citizen to its node, in order of seniority, and the first `seats` citizens
+    vote (by default, all). Citizens on the nodes in `leaving` move first, if there is any other
+    node.
 
     Any other citizen moves only if `choose` ranks one of the `targets` (by default, all of `nodes`)
-    above its current node, so it will not move back later.
+    above its current node, so it will not move back later. Failing that, a voter on a node with a
+    majority is replaced if its seat then passes to a citizen on another node.
     """
     evicted = [id for id in reversed(list(homes)) if homes[id] in leaving]
     if evicted and nodes:
@@ -184,29 +189,65 @@ def move(
     load = Counter(homes.values())
     movable = [id for id in reversed(list(homes)) if homes[id] in known]
     movable.sort(key=lambda id: (-known[homes[id]].node_class, -load[homes[id]]))
+    targets, seats = nodes if targets is None else targets, seats or len(homes)
+    excess = excess_voters(homes, seats)
+    excess_without = {id: excess_voters(homes, seats, without=id) for id in movable}
     for id in movable:
         others = [home for other, home in homes.items() if other != id]
         rank = _ranking(nodes, others, coordinator, (), others.count(homes[id]))
         present = rank(known[homes[id]])
-        if any(rank(node) < present for node in (nodes if targets is None else targets)):
+        if excess_without[id] <= excess and any(rank(node) < present for node in targets):
             return id
+    if targets and len(homes) > seats:
+        return next((id for id in movable if excess_without[id] < excess), None)
     return None
 
 
-def surplus(nodes: Sequence[Node], homes: Mapping[str, str]) -> str:
-    """Return the citizen to remove from an island that has too many.
+def surplus(
+    nodes: Sequence[Node],
+    homes: Mapping[str, str],
+    keep: int,
+    seats: int,
+    coordinator: str | None = None,
+    slow: Collection[str] = (),
+    unready: Collection[str] = (),
+) -> list[str]:
+    """Return the citizens to remove so that `keep` remain, starting with the most dispensable.
 
-    Picks the last citizen that is not on one of the eligible `nodes`. Failing that, picks the last
-    one on the fullest node, breaking ties by worst class.
+    The first to go are `unready` or not on one of the eligible `nodes`. Next come those that could
+    give their node a majority of the `seats`, and then the `slow` ones. The rest are ranked like
+    new citizens, so those that stay have no reason to move. Ties favor the earlier in `homes`.
     """
-    load = Counter(homes.values())
-    classes = {node.id: node.node_class for node in nodes}
+    known = {node.id: node for node in nodes}
+    unfit = {id for id, home in homes.items() if id in unready or home not in known}
+    ranked: list[str] = []
 
-    def badness(id: str) -> tuple[bool, int, NodeClass]:
+    def drawbacks(id: str, load: Counter[str], rank: Callable[[Node], _Rank]) -> tuple[object, ...]:
         home = homes[id]
-        return home not in classes, load[home], classes.get(home, NodeClass.PLAIN)
+        excess = max(0, load[home] + 1 - max(1, seats // 2))
+        return id in unfit, excess, id in slow, rank(known[home]) if home in known else ()
 
-    return max(reversed(list(homes)), key=badness)
+    while rest := [id for id in homes if id not in ranked]:
+        occupied = [homes[id] for id in ranked]
+        rank = _ranking(nodes, occupied, coordinator, (), 0)
+        ranked.append(min(rest, key=partial(drawbacks, load=Counter(occupied), rank=rank)))
+
+    def excess_with(order: list[str]) -> int:
+        return excess_voters({id: homes[id] for id in homes if id in order[:keep]}, seats)
+
+    # If not all citizens vote, a leaving voter's seat could pass to a node that has enough voters.
+    by_seniority = sorted(homes, key=unfit.__contains__)
+    return min(ranked, by_seniority, key=excess_with)[keep:][::-1]
+
+
+def excess_voters(homes: Mapping[str, str], seats: int, without: str | None = None) -> int:
+    """Return how many voters must leave the fullest node before it has no majority.
+
+    `homes` maps each citizen to its node, in order of seniority. The first `seats` citizens vote,
+    not counting the citizen `without`.
+    """
+    voters = [home for id, home in homes.items() if id != without][:seats]
+    return max(0, max(Counter(voters).values(), default=0) - seats // 2)
 
 
 def survives_node_loss(voters: Collection[str]) -> bool:

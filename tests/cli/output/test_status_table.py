@@ -15,6 +15,7 @@ from paxos_ray.cli.ui.picture import nodes_of
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus
 from paxos_ray.wire.reports import Divergence
 from tests.cli.statuses import HEALTHY, LEADER, NODES, SILENT, TOP
+from tests.core.harness import government
 
 CHANGES = {
     "alarm": {"alarms": ("the log of c0 weighs 60 bytes; the limit is 64",)},
@@ -136,3 +137,12 @@ def test_no_node_is_called_dispensable_while_a_voter_does_not_answer() -> None:
     status = replace(HEALTHY, nodes=tuple(replace(node, vital=False) for node in NODES))
     assert "coordinator on 10.0.0.0" in shown(status) and "would not stop" not in shown(status)
     assert "would not stop" in shown(replace(status, citizens=(LEADER,)))
+
+
+@pytest.mark.parametrize(("population", "is_short"), [(3, False), (5, True)])
+def test_an_island_that_is_only_moving_a_citizen_has_reached_its_target(
+    population: int, is_short: bool
+) -> None:
+    moving = government("ab", "c", "d", acclimated="abc")
+    status = replace(status_with("shape", "underway"), government=moving, population=population)
+    assert (NOTES["shape"] in shown(status)) == is_short

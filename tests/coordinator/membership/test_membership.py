@@ -29,6 +29,7 @@ from tests.core.harness import government
 def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """An island on one node."""
     here = SimpleNamespace(
+        here="here",
         eligible=[Node("here", "", "", 1.0)],
         for_citizen=lambda *_: None,
         move=lambda *_: None,

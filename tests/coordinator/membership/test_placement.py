@@ -200,10 +200,10 @@ def test_moving_comes_to_an_end() -> None:
 
 def test_the_surplus_citizen_is_the_last_one_of_the_fullest_node() -> None:
     homes = {"leader": "n0", "majority": "n1", "minority": "n0", "constituent": "n2"}
-    assert placement.surplus(nodes("aaa"), homes) == "minority"
-    assert placement.surplus(nodes("aaa"), {"leader": "n0", "other": "n1"}) == "other"
-    assert placement.surplus(nodes("aa"), {"leader": "draining", "other": "n1"}) == "leader"
-    assert placement.surplus(mixed("sp"), {"leader": "n0", "other": "n1"}) == "leader"
+    assert placement.surplus(nodes("aaa"), homes, 3, 3) == ["minority"]
+    assert placement.surplus(nodes("aaa"), {"leader": "n0", "other": "n1"}, 1, 1) == ["other"]
+    assert placement.surplus(nodes("aa"), {"leader": "draining", "other": "n1"}, 1, 1) == ["leader"]
+    assert placement.surplus(mixed("sp"), {"leader": "n0", "other": "n1"}, 1, 1) == ["leader"]
 
 
 @pytest.mark.parametrize(
