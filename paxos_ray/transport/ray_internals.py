@@ -270,6 +270,15 @@ def own_address() -> RayAddress | None:
         return None
 
 
+def failed_start_address(error: Exception | None) -> str | None:
+    """Return the IP address at which an actor's constructor raised `error`, if Ray names it.
+
+    Ray reports it only in the message.
+    """
+    found = re.search(r"\(pid=\d+, ip=([^,)]+)", str(error))
+    return None if found is None else found[1]
+
+
 def copy_method_options(method: Callable[..., Any], wrapper: Callable[..., Any]) -> None:
     """Copy the `@ray.method` options, which Ray stores as function attributes, to `wrapper`."""
     wrapper.__dict__.update(method.__dict__)

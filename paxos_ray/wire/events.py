@@ -58,7 +58,8 @@ class IslandEvent:
             deputy, or None if no write was waiting. A retried write is timed from its first
             attempt. If the coordinator was also lost, the text says "at least", because the time
             that clients took to reach the deputy is not measured.
-        subject: The affected citizen, host, durable actor group or alarm. Empty if there is none.
+        subject: The affected citizen, host, durable actor group or alarm, or `coordinator` for its
+            view of the majority. Empty if there is none.
         replaces: The lost citizen or host that a new one replaced.
         id: An ID that is unique within the island.
         title: A headline for a long `text`. May be empty.
@@ -83,7 +84,8 @@ class IslandEvent:
     - `elected`, `handover`: A new leader took over, after a failure or as planned.
     - `pause`: Writes were delayed.
     - `quorum_lost`, `quorum_regained`, `disk`: Writes are waiting for a majority or for disk space,
-      or have resumed.
+      or have resumed. If it turns out that only the coordinator was cut off and its deputy kept
+      serving, `quorum_lost` is corrected to a warning, and `down` to `degraded`.
     - `coordinator`, `deputy`: The coordinator restarted, or clients failed over to the deputy.
     - `node_lost`: A citizen's node left the cluster.
     - `launched`, `scaling`, `renewal`, `upgraded`, `backup`, `shutdown`, `resumed`, `recovered`:

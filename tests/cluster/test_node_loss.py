@@ -118,6 +118,23 @@ def test_actors_resume_without_a_node_and_stay_when_it_returns(nodes, cut, user,
         assert user.call(traffic.hosts, name) == during
 
 
+def test_an_isolated_coordinator_leaves_no_outage_on_record(nodes, cut, user, name):
+    user.call(work.launch, name, 3)
+    user.call(work.await_status, name, work.is_settled, 3)
+    user.call(work.await_deputy, name)
+    machine = coordinator_of(user, name)
+    near = nodes.client(machine)
+    assert not near.call(work.events, name, "down")
+    user.call(work.begin_load, name)
+    cut(machine)
+    until(lambda: near.call(work.events, name, "down"))
+    user.call(work.progress, name)
+    nodes.network.heal()
+    user.call(work.end_load, name)
+    until(lambda: any("cut off" in each.text for each in user.call(work.events, name, "degraded")))
+    assert not user.call(work.events, name, "down")
+
+
 def test_the_only_host_is_replaced_through_its_starter(nodes, cut, user, name):
     user.call(work.launch, name, 3)
     machine = coordinator_of(user, name)

@@ -7,6 +7,7 @@ import pytest
 from paxos_ray import StorageError
 from tests.cluster import greeters, work
 from tests.cluster.nodes import DISK, HEAD, Cluster
+from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
 
@@ -24,6 +25,18 @@ def test_an_island_is_back_after_its_whole_cluster_was_lost(nodes: Cluster, name
     limit_s = 3 * work.SOON_S
     assert again.call(work.increment, name, "kept", limit_s, timeout_s=2 * limit_s) == 2
     assert len(again.call(work.await_status, name).citizens) == 3
+
+
+def test_a_partitioned_citizen_s_disk_is_not_blamed(nodes: Cluster, name: str) -> None:
+    """Ray gives up on its node and restarts it on another, which does not have its file."""
+    user = nodes.client(HEAD)
+    user.call(work.launch_stored, name, 3, DISK)
+    before = user.call(work.await_status, name)
+    machines = {work.machine_of(before, citizen.id) for citizen in before.citizens}
+    nodes.network.cut(min(machines - {work.coordinator_machine(before)}))
+    died = until(lambda: user.call(work.events, name, "died"))
+    assert "its file is on its own node" in died[0].text
+    assert not any("disk" in alarm for alarm in user.call(work.status, name).alarms)
 
 
 def test_the_files_on_all_nodes_are_listed_and_deleted(nodes: Cluster) -> None:

@@ -15,7 +15,7 @@ from ray.core.generated import autoscaler_pb2
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import paxos_ray
-from paxos_ray import IslandStatus, StoredIsland
+from paxos_ray import IslandEvent, IslandStatus, StoredIsland
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.requests import ReportDeputy
@@ -70,6 +70,11 @@ def erase(name: str, storage: str) -> StoredIsland:
 def status(name: str, digests: bool = False) -> IslandStatus:
     """Return the island's status."""
     return paxos_ray.attach(name).status(digests=digests, timeout_s=SOON_S)
+
+
+def events(name: str, kind: str) -> list[IslandEvent]:
+    """Return the island's events of one kind."""
+    return [event for event in paxos_ray.attach(name).events() if event.kind == kind]
 
 
 def scale(name: str, citizens: int) -> None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from ray.exceptions import RayError
 from typing_extensions import override
 
+from paxos_ray.coordinator.relaying import isolation
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter
@@ -52,10 +53,11 @@ class EventLog(EventRecorder):
         super().__init__(island)
         self.changed = ChangeCounter()
         self.is_deputy = False
-        """Whether this is the deputy, which only sends events.
+        """Whether this is the deputy, which only sends events until `include_past` is called.
 
         The deputy must not spend time on old events during a failover.
         """
+        self._includes_past = False
         self._settings = settings
         self._members = members
         self._contacts: dict[Member, _ExchangeState] = {}
@@ -64,8 +66,12 @@ class EventLog(EventRecorder):
 
     def include_past(self) -> None:
         """Have a deputy fetch earlier events too, because it now reports them."""
-        self.is_deputy = False
+        self._includes_past = True
         self._contacts = {}
+
+    @property
+    def _only_sends(self) -> bool:
+        return self.is_deputy and not self._includes_past
 
     def hold(self) -> None:
         """Buffer new events until `release` is called."""
@@ -86,7 +92,10 @@ class EventLog(EventRecorder):
 
     @override
     def merge(self, events: Iterable[IslandEvent]) -> None:
-        if self.known.merge(events):
+        new = self.known.merge(events)
+        if any(event.kind in isolation.RELEVANT_KINDS for event in new):
+            self.known.merge(isolation.corrections(self.known.events))
+        if new:
             self.changed.notify()
 
     @override
@@ -104,7 +113,7 @@ class EventLog(EventRecorder):
             await self.changed.wait(seen, PULL_INTERVAL_S)
             await asyncio.sleep(SHARE_DELAY_S)
             seen, rounds = self.changed.count, rounds + 1
-            self._begin_exchanges(None if self.is_deputy else rounds)
+            self._begin_exchanges(None if self._only_sends else rounds)
 
     async def share(self) -> None:
         """Exchange events with the citizens now and wait briefly for the exchange to finish."""
@@ -142,7 +151,7 @@ class EventLog(EventRecorder):
         Bypasses `CitizenCalls` so that a failed exchange cannot cause the citizen to be suspected.
         """
         mark, rows = self.known.mark, to_rows(self.known.since(contact.sent))
-        request = ExchangeEvents(events=rows, since=None if self.is_deputy else contact.received)
+        request = ExchangeEvents(events=rows, since=None if self._only_sends else contact.received)
         try:
             news, received = await member.citizen.request(request)
         except (RayError, PaxosError):

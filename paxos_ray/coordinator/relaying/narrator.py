@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.coordinator.relaying.isolation import COORDINATOR_VIEW
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.pause_meter import PauseMeter
 from paxos_ray.core.government import Citizen, Government
@@ -140,6 +141,7 @@ class Narrator:
         voters = government.parliament
         missing = sum(id in self._losses for id in voters)
         has_quorum, since = 2 * missing < len(voters), self._no_quorum_since
+        subject = "" if self._events.is_deputy else COORDINATOR_VIEW
         if not has_quorum and since is None:
             self._no_quorum_since, self._has_lacked_quorum = self._clock(), True
             title, detail = "The only voter does not answer.", "Writes wait until it is back."
@@ -150,12 +152,16 @@ class Narrator:
                     f"There is no majority: {missing} of the {len(voters)} voters do not answer. "
                     "Writes wait until enough of them are back."
                 )
-            self._events.record("quorum_lost", "error", text, title=title, detail=detail)
+            self._events.record(
+                "quorum_lost", "error", text, subject=subject, title=title, detail=detail
+            )
         elif has_quorum and since is not None:
             self._no_quorum_since = None
             text = f"A majority of the voters is back, after {duration(self._clock() - since)}."
             is_safe = self._events.rules_out_loss(len(voters))
-            self._events.record("quorum_regained", "info", text, nothing_lost=is_safe)
+            self._events.record(
+                "quorum_regained", "info", text, subject=subject, nothing_lost=is_safe
+            )
         if self._losses.keys().isdisjoint(government.majority):
             self._pauses.end()
         else:  # every member of the majority must accept each write

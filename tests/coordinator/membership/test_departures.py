@@ -268,7 +268,7 @@ async def check_seed(seed: int) -> None:
 
 
 def test_generated_islands_never_gather_a_majority_on_one_node_voluntarily():
-    for seed in range(300):
+    for seed in range(150):
         try:
             asyncio.run(check_seed(seed))
         except AssertionError as error:

@@ -1,0 +1,60 @@
+"""Corrects the events of a coordinator that mistook its own isolation for an outage.
+
+A coordinator that reaches no majority cannot tell whether the voters have failed or it has been cut
+off from them. It records an outage, because an operator needs to know immediately. The truth
+emerges when the partition heals and the deputy's events arrive: a deputy publishes its `deputy`
+event only if it finds a majority.
+
+A correction has the original's ID and a slightly earlier time, so it replaces the original in every
+copy of the events. Any coordinator can make it, since Ray may stop the one that was isolated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from paxos_ray.wire.events import IslandEvent
+
+COORDINATOR_VIEW = "coordinator"
+"""The subject of the `quorum_lost` and `quorum_regained` events that a coordinator records."""
+
+_MARGIN_S = 2.0  # relays notice the same change at different times, and by different clocks
+_EARLIER_S = 0.001
+
+_CUT_OFF = "The coordinator was cut off from a majority of the voters."
+_SERVED = "Its deputy still reached them, and served the clients on their side."
+_CORRECTED: dict[str, dict[str, Any]] = {
+    "quorum_lost": {"text": f"{_CUT_OFF} {_SERVED}", "title": _CUT_OFF, "detail": _SERVED},
+    "down": {"kind": "degraded", "text": f"The island is degraded. {_CUT_OFF}"},
+}
+
+RELEVANT_KINDS = frozenset({*_CORRECTED, "quorum_regained", "deputy"})
+"""The kinds of events whose arrival can lead to a correction."""
+
+
+def corrections(events: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
+    """Yield replacements for the refuted outages in `events`, which are in chronological order."""
+    lost = None
+    for event in events:
+        if event.subject == COORDINATOR_VIEW and event.kind == "quorum_lost":
+            lost = event
+        elif event.subject == COORDINATOR_VIEW and event.kind == "quorum_regained" and lost:
+            period = [each for each in events if lost.time - _MARGIN_S <= each.time <= event.time]
+            if _deputy_had_majority(period, event.time):
+                yield from _corrected(period[period.index(lost) :])
+            lost = None
+
+
+def _deputy_had_majority(period: Sequence[IslandEvent], until: float) -> bool:
+    """Return whether the deputy found a majority well before `until` and never lost it."""
+    has_served = any(event.kind == "deputy" and event.time < until - _MARGIN_S for event in period)
+    return has_served and sum(event.kind == "quorum_lost" for event in period) == 1
+
+
+def _corrected(period: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
+    for event in period:
+        if event.severity == "error" and event.kind in _CORRECTED:
+            earlier = event.time - _EARLIER_S
+            yield replace(event, time=earlier, severity="warning", **_CORRECTED[event.kind])
