@@ -31,7 +31,7 @@ class Process(NamedTuple):
 
 PROCESSES = {
     "launching program": Process("island.launch", 570, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 410, "client.client coordinator durable.host handles"),
+    "citizen": Process("citizen.actor", 412, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 210, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
