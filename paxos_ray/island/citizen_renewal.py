@@ -24,12 +24,14 @@ from paxos_ray.retry import Deadline
 from paxos_ray.transport.older_releases import citizens_of
 from paxos_ray.transport.ray_calls import actors_of, call_ray
 from paxos_ray.transport.ray_internals import store_kept_level
-from paxos_ray.wire.errors import NotAdmitted, Superseded, UpgradeNeeded, old_package_text
+from paxos_ray.wire.errors import NotAdmitted, Superseded, TimedOut, UpgradeNeeded, old_package_text
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.legacy_texts import outdated_newcomers
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.requests import KeepLevel
 from paxos_ray.wire.settings import CITIZEN, TargetSize
+
+_STOP_TIMEOUT_S = 60.0  # for stopping a renewal that has failed
 
 
 def keep_current_level(control: Control, deadline: Deadline) -> None:
@@ -134,7 +136,8 @@ def _check_newcomers(
     earlier = outdated_newcomers(start.underway)
     for id, node in outdated_newcomers(progress.underway).items():
         if id not in earlier:
-            stop_replacing(control, deadline.left_s(), deadline, kill_newcomers)
+            with suppress(TimedOut):  # the cause matters more
+                stop_replacing(control, _STOP_TIMEOUT_S, Deadline(_STOP_TIMEOUT_S), kill_newcomers)
             why = old_package_text(island, node, _read_level(control, deadline))
             raise UpgradeNeeded(f"the renewal was abandoned, because {why}")
 

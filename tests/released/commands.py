@@ -134,6 +134,7 @@ def _use(run: Callable[..., None], island: str, records: Path, *where: object) -
     run("autoscale", island, 3, 5, "--reads-per-citizen", 1000, *where, "--json")
     run("scale", island, 3, *where, "--json")
     run("renew", island, *where, "--json")
+    run("raise-level", island, *where, "--json")
     run("status", island, "--digests", *where, "--json")
     run("recover", island, "--dry-run", *where, "--json")
     run("swarm", "--seeds", 1, "--jobs", 1, "--json")

@@ -182,7 +182,17 @@ def test_a_running_island_is_rolled_back_until_its_level_is_raised(tmp_path: Pat
         assert (code, json.loads(out)) == (0, {"island": "shop", "level": LEVEL})
         assert new.ask(STATUS_LEVEL) == [LEVEL, False]
         assert new.ask("island.raise_level()") == new.ask(LEVEL_IN_USE) == LEVEL
+        counted = old.ask("counting.stop()")
+        assert sorted(counted) == list(range(1, new.ask("island.counter('sold').value()") + 1))
 
+
+def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, OLD)
+    packages.install_beside()
+    with old_and_new(packages) as (old, new):
+        launch(old)
+        new.ask(ATTACH)
+        assert new.ask(LEVEL_IN_USE) == LEVEL
         citizens = new.ask(CITIZENS)
         packages.remove_beside()
         code, _, err = run_command(old, "renew shop")
@@ -194,13 +204,11 @@ def test_a_running_island_is_rolled_back_until_its_level_is_raised(tmp_path: Pat
         with pytest.raises(Failed, match="restore a backup from before the upgrade") as failed:
             new.ask(RENEW)
         assert failed.value.types[0] == "UpgradeNeeded"
-        assert new.ask("island.status().shaped") and new.ask(CITIZENS) == citizens
+        until(lambda: new.ask("island.status().shaped"))
+        assert {*new.ask(CITIZENS)} == {*citizens}
 
         packages.install_beside()  # the old coordinator admits new citizens at the raised level
-        assert not {*new.ask(RENEW)} & {*citizens}
-        assert new.ask("island.status().health") == "healthy"
-        counted = old.ask("counting.stop()")
-        assert sorted(counted) == list(range(1, new.ask("island.counter('sold').value()") + 1))
+        assert len(new.ask("list(island.scale(4, timeout_s=LIMIT_S).citizens)")) == 4
 
 
 def test_an_interrupted_upgrade_is_stopped_and_can_still_keep_its_level(tmp_path: Path) -> None:
