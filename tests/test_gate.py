@@ -35,9 +35,15 @@ def test_each_entry_names_tests_that_exist() -> None:
 @pytest.mark.parametrize(
     ("test", "part"),
     [
-        ("cluster/test_healing.py::test_the_leader_is_cut_off_with_a_client", "live"),
-        ("cluster/test_healing.py::test_the_leader_is_cut_off_with_a_client[1]", "live"),
-        ("cluster/test_healing.py::test_the_leader_is_cut_off_with_a_client_twice", "clusters"),
+        ("cluster/test_node_loss.py::test_the_only_host_is_replaced_through_its_starter", "live"),
+        (
+            "cluster/test_node_loss.py::test_the_only_host_is_replaced_through_its_starter[1]",
+            "live",
+        ),
+        (
+            "cluster/test_node_loss.py::test_the_only_host_is_replaced_through_its_starter_twice",
+            "clusters",
+        ),
         ("released/test_pipelines.py::test_stored_runs_go_on[0.14.0]", "slow"),
         ("cluster_files/test_new.py::test_new", "slow"),
     ],
