@@ -77,7 +77,7 @@ TARGETS = {
         Target("counters.failover_ms", "leader killed → next increment, median", "ms", 45, True),
         Target("counters.coordinator_failover_ms", "coordinator killed, the same", "ms", 50, True),
         Target("overload.rss_growth", "memory of any process, end ÷ after a third", "×", 1.1, True),
-        Target("soak.growth", "a citizen's memory, end ÷ after two thirds", "×", 1.1, True),
+        Target("soak.growth", "a citizen's memory, end ÷ start", "×", 1.3, True),
         Target("reads.held_session_growth", "session reads, 5 citizens ÷ 1, rates", "×", 3, False),
         Target("reads.held_eventual_growth", "the same for eventual reads", "×", 3, False),
         Target("scale.handover_ms", "leader leaves → longest pause, median", "ms", 50, True),

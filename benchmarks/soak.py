@@ -44,7 +44,7 @@ def measure(console: Console, minutes: float) -> Report:
             samples = _soak(console, island, 60 * minutes / SAMPLES)
         finally:
             island.shutdown()
-    growth = samples[-1] / samples[2 * SAMPLES // 3]
+    growth = samples[-1] / samples[0]
     return Report({"soak.growth": growth}, {"soak.citizen_mib": samples})
 
 
@@ -65,7 +65,8 @@ def _soak(console: Console, island: paxos_ray.Island, interval_s: float) -> list
             visits[str(key % 10)].add()
             time.sleep(max(0.0, began + ROUND_S - time.monotonic()))
         sizes = [resident_mib(pid) for pid in pids]
-        console.print("soak:", *(f"{size:.0f}" for size in sizes), "MiB", highlight=False)
+        listed = ", ".join(f"{size:.0f}" for size in sizes)
+        console.print(f"soak: {listed} MiB after {checked.expected:,} rounds", highlight=False)
         samples.append(max(sizes))
     if _pids(island) != pids:
         raise RuntimeError("a citizen was replaced, so its memory was not measured")
