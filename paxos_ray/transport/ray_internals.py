@@ -188,15 +188,19 @@ def function_runner(handle: Any) -> Callable[..., Any] | None:
 _KEEP_LEVEL = "keep a feature level"
 
 
-@uses_private_ray(_KEEP_LEVEL)
-def store_kept_level(republic: str, level: int, overwrite: bool = True) -> None:
+def store_kept_level(republic: str, level: int, *, overwrite: bool = True) -> None:
     """Store an island's `kept_level` in Ray's key-value store, where new citizens look it up.
 
     Their arguments cannot carry it, because a coordinator on an earlier release would drop it.
     """
+    _store_value(_kept_level_key(republic), str(level).encode(), overwrite)
+
+
+@uses_private_ray(_KEEP_LEVEL)
+def _store_value(key: bytes, value: bytes, overwrite: bool) -> None:
     from ray.experimental.internal_kv import _internal_kv_put
 
-    _internal_kv_put(_kept_level_key(republic), str(level).encode(), overwrite)
+    _internal_kv_put(key, value, overwrite)
 
 
 @uses_private_ray(_KEEP_LEVEL, _skip)

@@ -6,12 +6,16 @@ import datetime
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
-from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_list
+from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_list
 
 from paxos_ray import FewCitizens, NotEnoughCitizens, Superseded, launch
+from paxos_ray.island.citizen_renewal import keep_current_level
 from paxos_ray.machines import FIRST, LEVEL
+from paxos_ray.retry import Deadline
+from paxos_ray.transport.ray_internals import _kept_level_key, stored_kept_level
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -55,6 +59,20 @@ def test_a_stopped_renewal_replaces_no_more_citizens(name: str) -> None:
     assert (status.level, status.keeps_level) == (LEVEL, True)
     assert island.raise_level() == LEVEL and not island.status().keeps_level
     assert {*island.government().citizens} == remaining
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens", "ignore::paxos_ray.SharedDisk")
+def test_a_stored_island_keeps_its_level_on_a_cluster_that_has_no_record_of_it(
+    name: str, tmp_path: Path
+) -> None:
+    island = launch(name, 1, storage=tmp_path, progress=False)
+    keep_current_level(island._control, Deadline(SOON_S))
+    republic = island.status().republic
+    island.shutdown(SOON_S)
+    _internal_kv_del(_kept_level_key(republic))
+    island = launch(name, 1, storage=tmp_path, progress=False)
+    assert island.status().keeps_level
+    assert stored_kept_level(republic) == LEVEL, "new citizens look it up there"
 
 
 def classes_of_citizens() -> int:
