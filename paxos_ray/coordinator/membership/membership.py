@@ -72,6 +72,7 @@ class Membership:
         self.joining = Joining(router, lambda: self.target, self.nodes)
         self.joining.on_old_package = self._fail_renewal
         self._disks = Disks(router.settings.storage, clock)
+        self._full_disks: list[str] = []  # the nodes that the last launch avoided for their disks
         self._no_room = ""  # why a missing citizen cannot be launched
         self._granted_for = TargetSize(-1, 0)  # the target at the last `_launch_limit` refill
         self._launch_limit = RateLimit(_LAUNCH_INTERVAL_S, clock)
@@ -467,7 +468,7 @@ class Membership:
             if node is None and without and self.nodes.eligible:
                 self._note_no_room()
                 return
-            self._no_room = ""
+            self._no_room, self._full_disks = "", without
             if not await joining.launch(node):
                 return
 
@@ -535,7 +536,8 @@ class Membership:
         home, newcomer = homes[moving], alive[-1]
         excess = partial(placement.excess_voters, seats=self._seats)
         if moving in self._to_renew:  # it has to leave, so only another attempt can do better
-            can_retry = any(node.id == home for node in nodes.needs.with_room(nodes.all))
+            has_room = any(node.id == home for node in nodes.needs.with_room(nodes.all))
+            can_retry = has_room and home not in self._full_disks
             at_home = excess({**homes, newcomer: home}, without=moving)
             return can_retry and at_home < excess(homes, without=moving)
         can_stay = any(node.id == home for node in nodes.eligible)

@@ -208,6 +208,18 @@ async def test_a_renewal_shares_a_node_if_there_is_no_other_way():
 
 
 @scene_test
+async def test_a_renewal_shares_a_node_if_a_disk_is_too_small_for_a_second_copy():
+    scene = Scene("ABC", "ABC", 3)
+    scene.membership.renew("2")
+    scene.membership._disks.too_small = lambda: ["C"]
+    await scene.reconcile()
+    scene.membership._disks.too_small = list  # the measurement expires during a long copy
+    scene.land()
+    await scene.shrink()
+    assert scene.ids == "013"
+
+
+@scene_test
 async def test_a_renewal_passes_no_seat_to_a_node_with_enough_voters():
     scene = Scene("ABC", "AABBCB", 6)
     scene.membership.renew("034")
