@@ -6,8 +6,8 @@ offering no higher one. A single citizen that does so is enough.
 
 A new citizen must know the kept level before its first introduction, so Ray's key-value store has
 the authoritative copy. A stored citizen also writes the level to its file, as part of its settings,
-and uses that copy if the cluster has none. An outdated copy is harmless: it has no effect once the
-state's level is higher.
+and uses that copy if the cluster has none. An outdated copy has no effect on a citizen whose state
+has a higher level. A newcomer has no state yet, so `renew` clears the cluster's copy if outdated.
 """
 
 from __future__ import annotations

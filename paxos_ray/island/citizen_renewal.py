@@ -23,7 +23,7 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.older_releases import citizens_of
 from paxos_ray.transport.ray_calls import actors_of, call_ray
-from paxos_ray.transport.ray_internals import store_kept_level
+from paxos_ray.transport.ray_internals import store_kept_level, stored_kept_level
 from paxos_ray.wire.errors import NotAdmitted, Superseded, TimedOut, UpgradeNeeded, old_package_text
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.legacy_texts import outdated_newcomers
@@ -55,6 +55,18 @@ def keep_current_level(control: Control, deadline: Deadline) -> None:
         )
     text = f"Feature level {level} stays in use until it is raised on request."
     tell_coordinator(control, event_now("renewal", "info", text))
+
+
+def forget_outdated_level(control: Control, deadline: Deadline) -> None:
+    """Stop keeping a level that the island has passed, as it can under an earlier release.
+
+    New citizens would offer that level until they have the state, and a coordinator before 0.17
+    would reject them as too old.
+    """
+    republic = control.progress(deadline).republic
+    kept = call_ray(stored_kept_level, republic)
+    if kept and kept < _read_level(control, deadline):
+        call_ray(store_kept_level, republic, 0)
 
 
 def replace_citizens(

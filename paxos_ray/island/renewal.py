@@ -7,7 +7,11 @@ import logging
 from paxos_ray.coordinator.membership.nodes import check_size
 from paxos_ray.core.government import Government
 from paxos_ray.island import checks
-from paxos_ray.island.citizen_renewal import keep_current_level, replace_citizens
+from paxos_ray.island.citizen_renewal import (
+    forget_outdated_level,
+    keep_current_level,
+    replace_citizens,
+)
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, Control
 from paxos_ray.island.events import tell_coordinator
 from paxos_ray.island.host_renewal import renew_hosts, restart_starters
@@ -39,6 +43,8 @@ def renew_island(
     restart_older_relays(control, deadline)
     if keep_level:
         keep_current_level(control, deadline)
+    else:
+        forget_outdated_level(control, deadline)
     renewed = replace_citizens(control, old_ids, timeout_s, deadline, show)
     try:
         restart_starters(name)
