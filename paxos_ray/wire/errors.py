@@ -302,6 +302,14 @@ def older_citizens_error(island: str, ids: list[str]) -> UpgradeNeeded:
     )
 
 
+def older_caller_error() -> UpgradeNeeded:
+    """Build the error for a call from a release that is too old to send requests."""
+    return UpgradeNeeded(
+        "the island no longer supports this call, which paxos_ray made before 0.15: install a "
+        "newer package for this program"
+    )
+
+
 class FewCitizens(UserWarning):
     """The island has fewer than three citizens, so one failure can lose data or stop writes."""
 
