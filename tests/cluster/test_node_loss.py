@@ -132,7 +132,7 @@ def test_an_isolated_coordinator_leaves_no_outage_on_record(nodes, cut, user, na
     nodes.network.heal()
     user.call(work.end_load, name)
     until(lambda: any("cut off" in each.text for each in user.call(work.events, name, "degraded")))
-    assert not user.call(work.events, name, "down")
+    assert not user.call(work.events, name, "down"), user.call(work.events, name, "quorum_lost")
 
 
 def test_the_only_host_is_replaced_through_its_starter(nodes, cut, user, name):

@@ -105,6 +105,8 @@ class HealthEvents:
             )
         elif recorded == health or (health == "degraded" and report.starting_groups):
             return
+        elif health == "down" and _has_just_regained_quorum(later, wall_time):
+            return  # the survey may have started before that
         else:
             is_planned = {event.severity for event in causes} == {"info"}
             is_due = now - self._health[1] >= (
@@ -114,6 +116,11 @@ class HealthEvents:
             self._events.record(health, _SEVERITIES[health], f"The island is {health}. {reason}")
         elif health == "healthy" or now - self._health[1] < UNHEALTHY_AFTER_S:
             self._hurry()
+
+
+def _has_just_regained_quorum(events: list[IslandEvent], wall_time: float) -> bool:
+    since = wall_time - UNHEALTHY_AFTER_S
+    return any(event.kind == "quorum_regained" and event.time > since for event in events)
 
 
 def _last_health(recorded: list[IslandEvent]) -> tuple[str | None, list[IslandEvent]]:

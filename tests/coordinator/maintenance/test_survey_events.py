@@ -147,6 +147,14 @@ def test_a_new_coordinator_continues_an_alarm() -> None:
     assert second.show(report(), 20) == ["alarm_ended", "healthy"]
 
 
+def test_a_survey_from_before_the_majority_returned_records_no_outage() -> None:
+    scene = Scene()
+    scene.show(report("a"), 9)
+    scene.log.record("quorum_regained", "info", "A majority of the voters is back.")
+    scene.log.record("silent", "warning", "The voter c stopped answering.")
+    assert scene.show(report("a"), 3) == []
+
+
 def test_an_incident_ends_with_health_even_if_no_survey_has_seen_it() -> None:
     now = time.time()
     healthy = IslandEvent(now - 9, "healthy", "info", "")
