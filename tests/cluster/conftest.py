@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -24,37 +24,52 @@ unavailable.
 
 HERE = Path(__file__).parent
 
-_clusters: list[Cluster] = []
+_running: dict[tuple[int, bool], Cluster] = {}  # a process can own only one cluster at a time
+
+
+def _shared_cluster(nodes: int, has_quick_checks: bool) -> Cluster:
+    """Return a running cluster, reusing the previous file's if it is alike."""
+    kind = nodes, has_quick_checks
+    if kind not in _running:
+        _stop_cluster()
+        try:
+            _running[kind] = Cluster.up(nodes, QUICK_HEALTH_CHECKS if has_quick_checks else {})
+        except NoNamespaces as error:
+            if os.environ.get(MUST):
+                raise
+            pytest.skip(f"no network namespaces here: {error}")
+    return _running[kind]
+
+
+def _stop_cluster() -> None:
+    while _running:
+        _, cluster = _running.popitem()
+        cluster.down()
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_teardown(nextitem: pytest.Item | None) -> None:
     """Stop the cluster after this directory's last test. Idle nodes would slow later tests."""
     if nextitem is None or nextitem.path.parent != HERE:
-        for cluster in _clusters:
-            cluster.down()
+        _stop_cluster()
 
 
 @pytest.fixture(scope="session")
-def lasting() -> Iterator[Cluster]:
-    """A head and `NODES` nodes, possibly broken by an earlier test: use `nodes` instead.
+def _stopped_at_exit() -> Iterator[None]:
+    """Stop the cluster even if the run is interrupted."""
+    yield
+    _stop_cluster()
 
-    Its health checks are quick, so the files that test the loss of a node override this fixture.
+
+@pytest.fixture(scope="module")
+def lasting(request: pytest.FixtureRequest, _stopped_at_exit: None) -> Cluster:
+    """A head and its nodes, possibly broken by an earlier test: use `nodes` instead.
+
+    A file that tests the loss of a node sets `DEFAULT_CHECK_NODES`. It gets that number of nodes
+    with Ray's default health checks. Other files get `NODES` nodes with quick checks.
     """
-    yield from shared_cluster(NODES, QUICK_HEALTH_CHECKS)
-
-
-def shared_cluster(nodes: int, more: Mapping[str, str]) -> Iterator[Cluster]:
-    """Run a cluster for a `lasting` fixture. The arguments are those of `Cluster.up`."""
-    try:
-        cluster = Cluster.up(nodes, more)
-    except NoNamespaces as error:
-        if os.environ.get(MUST):
-            raise
-        pytest.skip(f"no network namespaces here: {error}")
-    with cluster:
-        _clusters.append(cluster)
-        yield cluster
+    nodes = getattr(request.module, "DEFAULT_CHECK_NODES", None)
+    return _shared_cluster(nodes or NODES, has_quick_checks=nodes is None)
 
 
 @pytest.fixture

@@ -16,19 +16,13 @@ import pytest
 from paxos_ray import CitizenStatus, IslandStatus, NoQuorum, TimedOut
 from tests.cluster import work
 from tests.cluster.client import Client
-from tests.cluster.conftest import NODES, shared_cluster
 from tests.cluster.nodes import HEAD, Cluster
 from tests.support.suspend import suspend
 
 pytestmark = pytest.mark.slow
 
 NAME = "healing"
-
-
-@pytest.fixture(scope="module")
-def lasting() -> Iterator[Cluster]:
-    """A cluster with Ray's default health checks."""
-    yield from shared_cluster(NODES, more={})
+DEFAULT_CHECK_NODES = 4  # see the fixture `lasting`
 
 
 @pytest.fixture(scope="module")

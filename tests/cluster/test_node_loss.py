@@ -19,7 +19,6 @@ from paxos_ray.island.samples import recent_samples
 from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, HOST, STARTER, Limits
 from tests.cluster import traffic, work
-from tests.cluster.conftest import shared_cluster
 from tests.cluster.network import address
 from tests.cluster.nodes import HEAD, living_addresses
 from tests.support.soon import SOON_S, until
@@ -27,14 +26,10 @@ from tests.support.soon import SOON_S, until
 pytestmark = pytest.mark.slow
 
 WORKERS = [1, 2, 3]
+DEFAULT_CHECK_NODES = len(WORKERS)  # see the fixture `lasting`
 
 STEADY_S = 15.0
 """How long nothing may change. A supervisor gives up on a silent host within a third of this."""
-
-
-@pytest.fixture(scope="module")
-def lasting():
-    yield from shared_cluster(len(WORKERS), more={})
 
 
 @pytest.fixture
