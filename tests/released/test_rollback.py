@@ -125,7 +125,7 @@ def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
         restart_coordinator(new, OLD)
         packages.install_beside()
         assert_kept(old, new)
-        assert new.ask("island.status().coordinator.release") == OLD
+        until(lambda: new.ask("island.status().coordinator.release") == OLD)
         with pytest.raises(Failed, match="lacks the request RaiseLevel"):
             new.ask("island.raise_level()")
         old.ask(RENEW)
