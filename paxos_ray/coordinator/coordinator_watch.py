@@ -40,6 +40,9 @@ SILENCE_S = 2 * BRIEFING_INTERVAL_S
 RESTART_S = 10.0
 """How long a coordinator can be silent on a node that responds."""
 
+MAX_RETRANSMISSION_S = 120.0
+"""The longest that TCP waits before resending. Its backoff grows with the length of an outage."""
+
 CHECK_INTERVAL_S = 0.5
 _MIN_BRIEFING_INTERVAL_S = 0.05  # a changing island would otherwise send them continuously
 
@@ -104,11 +107,13 @@ class CoordinatorWatch:
             self._heard.clear()
             if await self._hears_within(SILENCE_S):
                 continue
-            unexplained_since = clock()
+            silent_since = unexplained_since = clock()
             while not self._heard.is_set():
                 verdict, suspects = await asyncio.gather(self._judge_node(), self._silent_hosts())
                 if verdict is not None and verdict is not Verdict.LOST:
-                    unexplained_since = clock()
+                    # Once the link works again, probes succeed long before a briefing arrives.
+                    backoff_s = min(clock() - silent_since, MAX_RETRANSMISSION_S)
+                    unexplained_since = clock() + backoff_s
                 is_lost = verdict is Verdict.LOST or clock() - unexplained_since >= RESTART_S
                 if is_lost and not self._heard.is_set():
                     return suspects

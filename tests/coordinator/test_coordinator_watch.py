@@ -105,6 +105,31 @@ def test_the_deputy_stays_idle_if_the_voters_do_not_confirm_the_loss(world, verd
     run(play)
 
 
+def test_the_old_connection_gets_time_to_recover_after_a_long_link_failure(world, monkeypatch):
+    async def play():
+        loop, skipped = asyncio.get_running_loop(), SimpleNamespace(seconds=0.0)
+        real_time = loop.time
+        monkeypatch.setattr(loop, "time", lambda: real_time() + skipped.seconds)
+        monkeypatch.setattr(coordinator_watch, "RESTART_S", 10.0)
+
+        async def wait(seconds):
+            skipped.seconds += seconds
+            await world.let_it_check()
+
+        await world.start()
+        world.fall_silent(Verdict.REACHABLE)
+        await wait(0)
+        await wait(30)
+        world.silent.clear()  # probes use new connections, so they succeed immediately
+        await wait(0)
+        await wait(25)
+        assert not world.loss.done()
+        await wait(60)
+        assert world.loss.done()
+
+    asyncio.run(play())
+
+
 def test_a_coordinator_on_a_responsive_node_gets_time_to_restart(world, monkeypatch):
     async def play():
         await world.start()
