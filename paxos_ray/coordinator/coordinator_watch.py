@@ -68,6 +68,7 @@ class CoordinatorWatch:
         self._on_briefing = on_briefing
         self._heard = asyncio.Event()  # set by any sign of life
         self._has_ended = False
+        self._is_starting = False  # whether Ray is still creating the island's first coordinator
         self._coordinator: Any = None
         self._node = ""
         self._raylet: RayAddress | None = None  # the address of the coordinator's node
@@ -94,6 +95,7 @@ class CoordinatorWatch:
                 return
             self._coordinator = Peer(actor, self._credentials)
         self.briefing = await self._coordinator.request(BriefDeputy(news=self.briefing["news"]))
+        self._is_starting = False
         self._heard.set()
         self._on_briefing(self.briefing)
         if self.briefing["node"] != self._node:
@@ -114,6 +116,8 @@ class CoordinatorWatch:
                     # Once the link works again, probes succeed long before a briefing arrives.
                     backoff_s = min(clock() - silent_since, MAX_RETRANSMISSION_S)
                     unexplained_since = clock() + backoff_s
+                elif self._is_starting:
+                    unexplained_since = clock()
                 is_lost = verdict is Verdict.LOST or clock() - unexplained_since >= RESTART_S
                 if is_lost and not self._heard.is_set():
                     return suspects
@@ -156,7 +160,10 @@ class CoordinatorWatch:
 
         async def look_up() -> None:
             with contextlib.suppress(RayError, KeyError, OSError, RuntimeError):
-                found = node or (await actor_record(self._coordinator.actor)).node
+                found = node
+                if not found:
+                    record = await actor_record(self._coordinator.actor)
+                    found, self._is_starting = record.node, record.is_pending
                 if found != self._node and (address := await raylet_address(found)):
                     self._node, self._raylet = found, address
 

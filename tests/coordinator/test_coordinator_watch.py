@@ -27,6 +27,7 @@ class World:
         self.silent = set()
         self.verdicts = {}
         self.checks = 0
+        self.is_pending = False
         self.actor = self
         for name in ("SILENCE_S", "CHECK_INTERVAL_S", "_MIN_BRIEFING_INTERVAL_S"):
             monkeypatch.setattr(coordinator_watch, name, 0.001)
@@ -138,6 +139,20 @@ def test_a_coordinator_on_a_responsive_node_gets_time_to_restart(world, monkeypa
         assert not world.loss.done()
         monkeypatch.setattr(coordinator_watch, "RESTART_S", 0.001)
         assert await world.loss == {}
+
+    run(play)
+
+
+def test_the_deputy_does_not_act_while_a_new_islands_coordinator_is_starting(world, monkeypatch):
+    async def play():
+        world.is_pending = True
+        world.fall_silent()
+        world.listening = asyncio.ensure_future(world.watch.listen())
+        world.loss = asyncio.ensure_future(world.watch.await_loss())
+        await world.let_it_check()
+        monkeypatch.setattr(coordinator_watch, "RESTART_S", 0.001)
+        await world.let_it_check()
+        assert not world.loss.done()
 
     run(play)
 
