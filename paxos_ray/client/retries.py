@@ -67,6 +67,8 @@ class Retries:
         if fatal is not None:
             client.close(fatal)
         elif isinstance(error, ProcessEnded):
+            if relay is link.relay and relay is not link.coordinator:  # the deputy was replaced
+                self.retry_overdue(lost=True)
             spawn(in_thread(client.follow))
         elif isinstance(error, ProcessLost | NoQuorum) or RELAY_RESTARTING in str(error):
             # Calls to a previous relay may fail late, which says nothing about the current one.

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from concurrent.futures import Future
 from unittest.mock import Mock
 
+from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.client.retries import Retries
 from paxos_ray.coordinator.relaying.leader_queue import _restarting_error
 from paxos_ray.lines.errors import decode_error, encode_error
@@ -26,3 +28,19 @@ def test_a_client_leaves_a_coordinator_that_is_about_to_restart():
     assert failover.relay is failover.deputy
     retries.retry_overdue()
     assert failover.relay is failover.deputy, "its earlier answer no longer counts"
+
+
+def test_a_client_leaves_a_deputy_that_was_replaced():
+    coordinator = Mock()
+    coordinator.alive.remote().future.side_effect = Future  # its checks are answered too late
+    failover = Failover("shop", coordinator)
+    failover.relay = failover.deputy = deputy = Mock()
+    link = Mock(coordinator=coordinator, relay=deputy, end=lambda: None)
+    link.fail_over = failover.choose_relay
+    retries = Retries(Mock(link=link), Mock(open=[], overdue=lambda now: []), lambda: 0.0)
+
+    async def fail():
+        retries.failed(Mock(), ProcessEnded("it was killed"), deputy)
+
+    asyncio.run(fail())
+    assert failover.relay is coordinator

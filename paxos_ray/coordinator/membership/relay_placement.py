@@ -26,11 +26,13 @@ from paxos_ray.coordinator.membership.placement import Needs, Suitable
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.membership.slow_citizens import SlowCitizens
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.retry import Deadline
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import measure_port
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.events import IslandEvent
+from paxos_ray.wire.settings import DEPUTY_IDLE_TIMEOUT_S
 
 CHECK_INTERVAL_S = 0.25
 DEPUTY_TIMEOUT_S = 2.0
@@ -62,6 +64,7 @@ class RelayPlacement:
         self._deputy: PlacedDeputy | None = None  # set while it is well placed and responding
         self.distance = CoordinatorDistance(router, lambda: self._deputy)
         self._holds_cpus = True
+        self._keep_deputy = Deadline(0)
         self._deputy_moves = RateLimit(DEPUTY_MOVE_INTERVAL_S, asyncio.get_running_loop().time)
         self._deputy_moves.refill(DEPUTY_MOVE_BURST)
 
@@ -70,6 +73,10 @@ class RelayPlacement:
     def _for_deputy(self) -> Suitable:
         citizens = self._membership.homes()
         return partial(placement.for_deputy, citizens=citizens, coordinator=self._nodes.here)
+
+    def keep_deputy_briefly(self) -> None:
+        """Postpone moving the deputy, which may still be serving the clients of a restart."""
+        self._keep_deputy = Deadline(2 * DEPUTY_IDLE_TIMEOUT_S)
 
     def deputy_node(self, without: Collection[str] = ()) -> str | None:
         """Choose the node for a new deputy, except for the nodes in `without`."""
@@ -89,7 +96,7 @@ class RelayPlacement:
             node, self._needs, self._for_deputy()
         )
         self._deputy = None if node is None or should_leave else PlacedDeputy(deputy, node)
-        if not should_leave:
+        if not should_leave or not self._keep_deputy.expired:
             return False
         may_stay = any(each.id == node for each in self._needs.eligible(nodes.all))
         if may_stay and await _is_any_cut_off_from_ray(clients):
