@@ -219,7 +219,7 @@ def renew(
     folders.require_cluster(address, "renew", name)
     with cluster.running(address):
         island = secret.attach(name)
-        with advice.if_unfinished(lambda: advice.renewing(island, address)):
+        with advice.if_unfinished(lambda: advice.renewing(island, address, keep_level)):
             if not stop:  # show progress even in a CI log
                 island.renew(timeout_s=timeout, progress=True, keep_level=keep_level)
             elif island.stop_renewal(timeout_s=timeout):

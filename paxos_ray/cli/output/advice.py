@@ -62,7 +62,7 @@ def scaling(island: paxos_ray.Island, citizens: int, address: str | None) -> str
     return f"The island continues to scale: {status_command} shows its progress, {stop} stops it."
 
 
-def renewing(island: paxos_ray.Island, address: str | None) -> str:
+def renewing(island: paxos_ray.Island, address: str | None, keeps_level: bool) -> str:
     """Return advice for a renewal that this command has stopped waiting for."""
     from paxos_ray.island.viewer import Viewer  # slow to import
 
@@ -79,10 +79,11 @@ def renewing(island: paxos_ray.Island, address: str | None) -> str:
             f"{status_command} shows the feature level and any different releases, and {again} "
             "starts over."
         )
+    deadline = " Without --keep-level, an upgrade cannot be rolled back once the last is replaced."
     return (
         "The island continues to replace its citizens, one at a time, and serves its clients "
-        f"meanwhile: {status_command} shows its progress, and {stop} stops it. Without "
-        "--keep-level, an upgrade cannot be rolled back once the last citizen is replaced."
+        f"meanwhile: {status_command} shows its progress, and {stop} stops it."
+        + ("" if keeps_level else deadline)
     )
 
 
