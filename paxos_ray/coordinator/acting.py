@@ -24,7 +24,8 @@ from paxos_ray.wire.reports import IslandReport, Progress, RayAddress, confirmed
 _ALARM = (
     "the coordinator does not respond, so its deputy serves clients and replaces lost hosts. "
     "Replicas are neither added nor replaced until Ray restarts the coordinator, which takes about "
-    "a minute after the loss of its node"
+    "a minute after the loss of its node. Until then, the status shows the deputy as the "
+    "coordinator"
 )
 
 

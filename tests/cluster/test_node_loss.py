@@ -9,18 +9,20 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 
 import pytest
 import ray
 
 import paxos_ray
 from paxos_ray.island.samples import recent_samples
+from paxos_ray.transport.ray_calls import names
 from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, HOST, STARTER, Limits
 from tests.cluster import traffic, work
 from tests.cluster.network import address
-from tests.cluster.nodes import HEAD, living_addresses
+from tests.cluster.nodes import DISK, HEAD, living_addresses
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -47,9 +49,9 @@ def cut(nodes, name):
 
 
 @contextmanager
-def under_load(user, name, hosts=2) -> Iterator[None]:
+def under_load(user, name, hosts=2, **options) -> Iterator[None]:
     """Launch an island and keep it under load. At the end, check that all citizens agree."""
-    user.call(work.launch, name, 3)
+    user.call(partial(work.launch, **options), name, 3)
     user.call(traffic.deploy, name, hosts)
     user.call(traffic.begin, name)
     yield
@@ -282,3 +284,38 @@ def run_spread_steps(name):
     run = paxos_ray.attach(name).actors("steps")[0].run.start()
     machines = run.result(SOON_S)
     return machines, {attempt.error for step in run.steps() for attempt in step.attempts}
+
+
+def test_the_load_continues_when_ray_gives_up_and_restarts_the_coordinator(cut, user, name):
+    """The new coordinator may start on the deputy's node, and then replaces the deputy."""
+    with under_load(user, name, storage=DISK):
+        machine = coordinator_of(user, name)
+        lose(cut, user, name, machine)
+        hosts = user.call(traffic.hosts, name)
+        for _ in range(2):  # Ray needs more than half of the usual timeout
+            with suppress(AssertionError):
+                until(lambda: address(machine) not in user.call(living_addresses))
+        user.call(work.await_status, name, work.avoids, machine)
+        until(
+            lambda: coordinator_of(user, name) != user.call(traffic.machine_of_actor, name, DEPUTY)
+        )
+        user.call(traffic.pauses_s, name, time.monotonic())
+        assert user.call(traffic.hosts, name) == hosts
+        takeovers = [
+            each for each in user.call(work.events, name, "deputy") if "hosts" in each.text
+        ]
+        assert len(takeovers) == 1
+
+
+def test_a_coordinator_that_missed_the_shutdown_starts_nothing_when_it_returns(
+    nodes, cut, user, name
+):
+    user.call(work.launch_stored, name, 3, DISK)
+    assert user.call(work.increment, name, "kept") == 1
+    cut(coordinator_of(user, name))
+    user.call(work.shutdown, name)
+    nodes.network.heal()
+    time.sleep(2 * STEADY_S)
+    assert user.call(names, name) == []
+    user.call(work.launch_stored, name, 3, DISK)
+    assert user.call(work.value, name, "kept") == 1

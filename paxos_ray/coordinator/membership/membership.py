@@ -16,6 +16,7 @@ from functools import partial
 
 from paxos_ray.citizen.recovery import precedes
 from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
+from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.disks import Disks
 from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining, Rejection
@@ -381,6 +382,7 @@ class Membership:
         for file in files:
             is_listed = government is None or government.lists(file.id, file.cookie)
             if is_listed and not file.problem and file.id not in living:
+                await asyncio.to_thread(exit_if_deposed, router.island)
                 id, text = file.id, f"The replica {file.id} is started again from its file."
                 router.events.record(
                     "restarted", "warning", text, citizen=id, node_id=file.node, subject=id
