@@ -37,7 +37,7 @@ class Coordinator:
             if takes_s > timeout:
                 raise GetTimeoutError
             citizens = tuple(SimpleNamespace(id="a", applied=each) for each in applied)
-            return SimpleNamespace(shaped=True, citizens=citizens)
+            return SimpleNamespace(shaped=True, citizens=citizens, release="0.17.0")
 
         return SimpleNamespace(wait=get)
 
@@ -54,7 +54,8 @@ def island(coordinator: Coordinator, monkeypatch: pytest.MonkeyPatch) -> Island:
     monkeypatch.setattr(control, "time", coordinator)
     monkeypatch.setattr("paxos_ray.retry.real_time", coordinator)
     monkeypatch.setattr("paxos_ray.island.status.status_from_report", lambda _, survey: survey)
-    client = SimpleNamespace(island="rome", coordinator=coordinator, check=lambda: None)
+    link = SimpleNamespace(query=lambda _, *arguments: coordinator.survey.remote(*arguments))
+    client = SimpleNamespace(island="rome", link=link, check=lambda: None)
     return Island("rome", client)  # type: ignore[arg-type]
 
 

@@ -18,6 +18,7 @@ import pytest
 
 from paxos_ray.citizen import clock
 from paxos_ray.citizen.actor import CitizenActor
+from paxos_ray.citizen.snapshots.chunks import SnapshotWriter
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
@@ -25,9 +26,10 @@ from paxos_ray.core.government import Citizen, Government
 from paxos_ray.machines import encode_open
 from paxos_ray.serving.applied_log import end_own_process
 from paxos_ray.wire import messages
-from paxos_ray.wire.codec import seal
+from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.reports import Identity
 from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.signing import NO_SECRET
 
 SWEEP_S = 1.0
 CALL_S = 0.002
@@ -117,17 +119,20 @@ class Snapshots:
     """A citizen's snapshots, which are ready immediately."""
 
     def __init__(self) -> None:
-        self._made: dict[int, bytes] = {}
+        self._made: dict[int, list[bytes]] = {}
 
     def share(self, instead: object) -> None:
         pass
 
     def freeze(self, copy: object, *_: object) -> int:
-        self._made[number := len(self._made) + 1] = seal(copy)
+        writer = SnapshotWriter(NO_SECRET, pause_share=0.0, uses_store=False)
+        seal_into(writer, copy)
+        writer.finish()
+        self._made[number := len(self._made) + 1] = writer.followed_by(())
         return number
 
     def fetch(self, number: int) -> list[bytes]:
-        return [self._made[number]]
+        return self._made[number].copy()
 
     def expire(self) -> None:
         pass
