@@ -16,7 +16,7 @@ from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core import Position
 from paxos_ray.machines import Replica
 from paxos_ray.storage.state_copy import CopyPosition
-from paxos_ray.wire.codec import seal
+from paxos_ray.wire.codec import seal_into
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.clocks import time_with
 
@@ -43,7 +43,10 @@ class Setup:
         self.installer.start = _at_once
 
     def load(self) -> None:
-        self.installer.begin([seal(Replica().snapshot())])
+        writer = chunks.SnapshotWriter(NO_SECRET, pause_share=0.0, uses_store=False)
+        seal_into(writer, Replica().snapshot())
+        writer.finish()
+        self.installer.begin(writer.followed_by(()))
 
     def _create_log(self, replica: Replica) -> Any:
         return SimpleNamespace(replica=replica, apply=self._apply)
