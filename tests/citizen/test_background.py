@@ -8,6 +8,7 @@ from paxos_ray.citizen import pending_checkpoint
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.digests import DigestMaker
 from paxos_ray.citizen.snapshots.sender import SnapshotSender
+from tests.citizen.requesting import begin_snapshot
 from tests.support.soon import SOON_S, until
 
 
@@ -17,7 +18,7 @@ def write_checkpoint(voter):
 
 
 def send_snapshot(voter):
-    voter.endpoints.freeze()
+    begin_snapshot(voter.endpoints)
 
 
 JOBS = {

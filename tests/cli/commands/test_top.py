@@ -16,7 +16,7 @@ from paxos_ray.cli.commands import top
 from paxos_ray.cli.commands.top import StatusSample
 from tests.cli.statuses import HEALTHY, LEADER, NODES, SILENT
 
-GOVERNMENT: Any = SimpleNamespace(position=Position(3, 0))
+GOVERNMENT: Any = SimpleNamespace(position=Position(3, 0), acclimated=())
 BEFORE = replace(LEADER, reads=10, linearizable_reads=5, writes=100, sessions=3)
 AFTER = replace(BEFORE, top=Position(3, 1_007), reads=510, linearizable_reads=2_005, writes=8_100)
 
