@@ -58,7 +58,6 @@ def test_the_format_changes_only_with_the_level(tmp_path, monkeypatch):
     archive = tmp_path / "archive"
     with monkeypatch.context() as patch:
         patch.setattr("paxos_ray.citizen.kept_level.LEVEL", 19)
-        patch.setattr("paxos_ray.embedding.running.LEVEL", 19)
         island = paxos_ray.embed("shop", storage=tmp_path, archive=archive)
         try:
             await_status(island, lambda status: status.archive.position is not None)
