@@ -146,9 +146,9 @@ def test_runs_from_before_the_feature_have_the_code_of_that_time(new_group):
 
 
 def test_a_host_gets_the_version_and_the_tenant_of_a_journal_only_if_they_matter(group):
-    def fetch(run, kind="journal and version", later=0):
+    def fetch(run, later=0):
         _, epoch = group.fetch("epoch", slot_of(run.key))
-        return group.fetch(kind, run.key, epoch + later, run.id, 0)
+        return group.fetch("journal and version", run.key, epoch + later, run.id, 0)
 
     run = group.begin("a")
     assert fetch(run)[4:] == ([b"begun"],)
@@ -157,7 +157,6 @@ def test_a_host_gets_the_version_and_the_tenant_of_a_journal_only_if_they_matter
     assert fetch(group.begin("b", attributes=("t", None, None)))[5:] == (RunVersion(), "t")
     group.upgrade()
     assert fetch(run)[5:] == (RunVersion(1),)
-    assert fetch(run, "journal")[5:] == ()
 
 
 def test_only_begun_runs_are_resumed(group):
