@@ -63,12 +63,13 @@ function lossNotice({ verdict, title, text }) {
 }
 
 function resourcesCard({ nodes, releases, underway }) {
-  const lines = [...nodes.flatMap(({ usage }) => usage), ...releases, ...underway];
+  const lines = [...nodes.flatMap(({ usage }) => usage), ...underway];
   return html(
     "section",
     { class: "card resources" },
     html("header", {}, html("h2", {}, "Resources")),
     lines.map((line) => html("p", {}, prose(line))),
+    releases.map((line) => html("p", { class: "releases" }, prose(line))),
   );
 }
 
