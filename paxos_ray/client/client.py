@@ -492,7 +492,8 @@ class Client:
     def _on_limits(self, limits: Any, error: Exception | None) -> None:
         """Replace the default limits with the ones that the island reported."""
         if error is None:
-            self.limits, self._has_limits = limits, True
+            self.limits = limits
+            self._has_limits = True
             self.flow_control.set_limit(limits.client_bytes)
         elif isinstance(error, NotAdmitted):
             self.close(error)

@@ -163,9 +163,11 @@ class CoordinatorWatch:
                 found = node
                 if not found:
                     record = await actor_record(self._coordinator.actor)
-                    found, self._is_starting = record.node, record.is_pending
+                    found = record.node
+                    self._is_starting = record.is_pending
                 if found != self._node and (address := await raylet_address(found)):
-                    self._node, self._raylet = found, address
+                    self._node = found
+                    self._raylet = address
 
         if self._coordinator is not None and (self._locating is None or self._locating.done()):
             self._locating = spawn(look_up())

@@ -76,7 +76,8 @@ class Standby:
             finally:
                 if self._acting is not None:
                     self._acting.close()
-                self._acting, self.is_active = None, False
+                self._acting = None
+                self.is_active = False
 
     def _on_briefing(self, briefing: Briefing) -> None:
         if briefing["hosts"] and self._preparing is None:

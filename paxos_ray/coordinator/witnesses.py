@@ -1,7 +1,7 @@
 """Asks the voters whether they can reach a process that a relay cannot.
 
 A relay alone cannot tell a lost node from a broken link to that node, or from its own isolation.
-The idea is that of SWIM's indirect probes.
+This is like SWIM's indirect probes.
 """
 
 from __future__ import annotations

@@ -153,7 +153,9 @@ class Membership:
             self._renewal_failure = rejection
 
     def _abandon_renewal(self) -> None:
-        self._to_renew, self._moving, self._renewal_failure = {}, None, None
+        self._to_renew = {}
+        self._moving = None
+        self._renewal_failure = None
         text = "The renewal was abandoned, because a node's paxos_ray is too old for the island."
         self._router.events.record("renewal", "warning", text)
         self._router.changed.notify()
@@ -470,7 +472,8 @@ class Membership:
             if node is None and without and self.nodes.eligible:
                 self._note_no_room()
                 return
-            self._no_room, self._full_disks = "", without
+            self._no_room = ""
+            self._full_disks = without
             if not await joining.launch(node):
                 return
 
