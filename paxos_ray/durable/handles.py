@@ -236,9 +236,10 @@ class ActorMethod(ObjectMethod):
         Raises:
             IdempotencyConflict: The run ID was already used with different arguments.
             UnknownMethod: The method is not a workflow.
-            InvalidArgument: An option is invalid, or `if_open="join"` was used in a durable actor
-                method, including a workflow.
-            UpgradeNeeded: `if_open="join"` was used below feature level 20.
+            InvalidArgument: An option is invalid, or a durable actor method, including a workflow,
+                tried to join a run.
+            UpgradeNeeded: `if_open="join"` was used below feature level 20, or `"join_queued"`
+                below level 21.
             NoContext: `in_parents_place` was used without a parent.
 
         Example:
@@ -268,9 +269,15 @@ class ActorMethod(ObjectMethod):
 
         With `options(if_open="join")`, the start returns the actor's open run of this method, if
         there is one: the run that occupies the actor, or else the newest queued run. That run keeps
-        its ID, arguments, parent, tenant, priority and tags. A run that is paused or being
-        cancelled counts as open, but a failed run does not. The default, `"queue"`, queues a new
-        run behind the open one.
+        its ID, arguments, parent, tenant, priority and tags. A paused run counts as open, but a
+        failed run does not. The default, `"queue"`, queues a new run behind the open one.
+
+        With `"join_queued"`, the start returns only a run that has not started, and otherwise
+        queues a new one. A run that waits for `max_runs` has not started, but a retried run has.
+
+        Since feature level 21, neither option joins a run that was cancelled, directly or through
+        an ancestor, even while it is still cleaning up. A run that catches its cancellation can be
+        joined again once it continues as new.
 
         A repeated join returns the same run as the first time, even after that run has ended. This
         is automatic in a step. Elsewhere, pass an `idempotency_key` or a `run_id`. An ID that
@@ -317,8 +324,8 @@ class ActorMethod(ObjectMethod):
         is_repeatable = options.run_id is not None or options.joins
         if self._key is not None and (not is_repeatable or current_context.get() is not None):
             raise InvalidArgument(
-                "start takes an idempotency_key only with a run_id or if_open='join', and only "
-                "outside methods and steps: pass the key as run_id"
+                "start takes an idempotency_key only with a run_id or if it may join a run, and "
+                "only outside methods and steps: pass the key as run_id"
             )
         return RunStarter(
             self._client,

@@ -70,17 +70,17 @@ class Builder:
             "Path", key=(KEY_TYPES[key_type], ...), run_id=(_NAME, None), part=(_NAME, None)
         )
 
-    def add_method(self, name: str, kind: str, signature: Signature, joins: bool) -> None:
+    def add_method(self, name: str, kind: str, signature: Signature, if_open: str) -> None:
         """Add the routes for a method, query or workflow.
 
-        If `joins` is true, starting the workflow joins its open run, if there is one.
+        `if_open` is the option for a workflow's starts.
         """
         remove_title(signature.arguments)
         body = self._body(signature.arguments, _REQUIRED if signature.needs_body else {})
         add = partial(self._add, f"/{{key}}/{name}", name=name, description=signature.description)
         call = partial(Exchange.call, signature=signature)
         if kind == "workflow":
-            start = partial(Exchange.start, signature=signature, joins=joins)
+            start = partial(Exchange.start, signature=signature, if_open=if_open)
             add("start", start, body, status_code=202, response_model=Started)
         elif kind == "method":
             add("call", call, body, response_model=signature.returns)

@@ -73,16 +73,14 @@ class Exchange(NamedTuple):
             signature.result_json(await within(self.runs.timeout_s, call()), self.runs.keys)
         )
 
-    async def start(self, signature: Signature, joins: bool) -> Response:
-        """Start a run. With `joins`, return the workflow's open run instead, if there is one."""
+    async def start(self, signature: Signature, if_open: str) -> Response:
+        """Start a run, or return an open run of the workflow if `if_open` selects one."""
         arguments = await self._arguments(signature)
-        options = self._key_options()
-        if joins:
-            options["if_open"] = "join"
+        options = {**self._key_options(), "if_open": if_open}
         method = await self._method(run_id=self._key(), tenant=self.tenant, **options)
 
         async def start() -> Any:
-            async with self._starting(joins):
+            async with self._starting(if_open):
                 return await method.start_async(**arguments)
 
         run = await within(self.runs.timeout_s, start())
@@ -161,13 +159,12 @@ class Exchange(NamedTuple):
         signature.check_url(self.request.query_params, await self.request.json())
         return signature.arguments_in(self.body, self.runs.keys)
 
-    def _starting(self, joins: bool) -> AbstractAsyncContextManager[None]:
+    def _starting(self, if_open: str) -> AbstractAsyncContextManager[None]:
         if self.tenant is None:
             return nullcontext()
         size = len(self.request.canonical)
-        joined_method = self.action.name if joins else None
         return self.room.starting(
-            self.group, self.tenant, size, self._actor_key(), self._key(), joined_method
+            self.group, self.tenant, size, self._actor_key(), self._key(), self.action.name, if_open
         )
 
     def _actor_key(self) -> str | int | UUID:

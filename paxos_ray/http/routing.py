@@ -28,7 +28,7 @@ def router(
     methods: Iterable[str],
     signals: Mapping[str, Any] | None = None,
     requests: Mapping[str, tuple[Any, Any]] | None = None,
-    if_open: Mapping[str, Literal["queue", "join"]] | None = None,
+    if_open: Mapping[str, Literal["queue", "join", "join_queued"]] | None = None,
     key_type: type[str | int | UUID] = str,
     dependencies: Sequence[params.Depends] = (),
     tenant: Callable[..., str | Awaitable[str]] | None = None,
@@ -60,7 +60,8 @@ def router(
             `{"add": (Item, int)}`. Names work as in `signals`. The route waits for the reply, and
             `errors` applies to exceptions passed to `RunRequest.fail`.
         if_open: Maps a workflow name to what a start does if the actor already has an open run of
-            that workflow. `"join"` returns that run. Defaults to `"queue"`, which adds another run.
+            that workflow. `"join"` returns that run, and `"join_queued"` does so only if it has not
+            started. Defaults to `"queue"`, which adds another run.
         key_type: The type of the actor keys: `str` (the default), `int` or `UUID`.
         dependencies: FastAPI dependencies for every route. They can depend on `action`. Without
             any, anyone who can reach the server can use every route.
@@ -186,7 +187,8 @@ def router(
     if signals and not workflows:
         raise InvalidArgument("signals need a workflow among the methods")
     _check_requests(requests or {}, workflows)
-    joining = _joining_workflows(if_open or {}, workflows)
+    if_open = if_open or {}
+    _check_if_open(if_open, workflows)
     served = {name: kinds[name] for name in signatures}
     find_group = _finder_of(group, island, storage, secret, served, timeout_s)
 
@@ -199,7 +201,7 @@ def router(
     runs = Runs(workflows, errors, timeout_s, show_progress)
     builder = Builder(api, find_group, runs, key_type, tenant)
     for name, signature in signatures.items():
-        builder.add_method(name, kinds[name], signature, joins=name in joining)
+        builder.add_method(name, kinds[name], signature, if_open.get(name, "queue"))
     if workflows:
         builder.add_runs()
     # Register exact names first, so that they take precedence over matching patterns.
@@ -223,15 +225,16 @@ def _check_requests(requests: object, workflows: Mapping[str, Signature]) -> Non
         raise InvalidArgument("requests need a workflow among the methods")
 
 
-def _joining_workflows(if_open: object, workflows: Mapping[str, Signature]) -> set[str]:
+def _check_if_open(if_open: object, workflows: Mapping[str, Signature]) -> None:
     if not isinstance(if_open, Mapping):
         raise InvalidArgument("if_open must be a dict by workflow name, such as {'sync': 'join'}")
     for name, choice in if_open.items():
         if name not in workflows:
             raise InvalidArgument(f"if_open names {name!r}, which is not a workflow in methods")
-        if choice not in ("queue", "join"):
-            raise InvalidArgument(f"if_open[{name!r}] must be 'queue' or 'join', not {choice!r}")
-    return {name for name, choice in if_open.items() if choice == "join"}
+        if choice not in ("queue", "join", "join_queued"):
+            raise InvalidArgument(
+                f"if_open[{name!r}] must be 'queue', 'join' or 'join_queued', not {choice!r}"
+            )
 
 
 def _finder_of(

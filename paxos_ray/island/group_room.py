@@ -57,18 +57,19 @@ class GroupRoom:
         size: int,
         key: ActorKey,
         run_id: str | None,
-        joined_method: str | None = None,
+        method: str = "",
+        if_open: str = "queue",
     ) -> AsyncIterator[None]:
         """Reserve capacity while a run is being started. Raises `TooManyMessages`.
 
-        Joining an open run of `joined_method` needs no capacity.
+        Joining an open run of `method` needs no capacity.
         """
         if await self._is_scarce(group, size):
             ask = _reader_of(group)
             queued = await _count(ask, RunFilter(states=(QUEUED,), tenant=tenant), MAX_QUEUED_RUNS)
             queued += sum(each.tenant == tenant for each in self._unanswered.copy().values())
             if queued >= MAX_QUEUED_RUNS and not (
-                await _exists(ask, key, run_id) or await _has_open_run(ask, key, joined_method)
+                await _exists(ask, key, run_id) or await _may_join(ask, key, method, if_open)
             ):
                 raise TooManyMessages(
                     "the group is near its message capacity, and this tenant has queued runs"
@@ -124,10 +125,15 @@ async def _count(ask: AsyncStoreReader, wanted: RunFilter, most: int) -> int:
     return count
 
 
-async def _has_open_run(ask: AsyncStoreReader, key: ActorKey, method: str | None) -> bool:
-    if method is None:
+async def _may_join(ask: AsyncStoreReader, key: ActorKey, method: str, if_open: str) -> bool:
+    """Return whether a start has a run to join.
+
+    If the store passes over that run, it adds a single one, which later starts then join.
+    """
+    if if_open == "queue":
         return False
-    wanted = RunFilter(states=(QUEUED, *BEGUN), key=encode_key(key), method=method)
+    states = (QUEUED, *BEGUN) if if_open == "join" else (QUEUED,)
+    wanted = RunFilter(states=states, key=encode_key(key), method=method)
     return await _count(ask, wanted, most=1) > 0
 
 

@@ -336,6 +336,11 @@ class Feature:
     A start that a method sends with an erased ID becomes a dead letter.
     """
 
+    # -- release 0.17 --------------------------------------------------------------------------
+
+    JOINABLE_RUNS: Final = 21
+    """A start joins no run that is being cancelled, and can opt out of runs that have started."""
+
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.
 COLLECTIONS: Final = Feature.COLLECTIONS

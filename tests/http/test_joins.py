@@ -52,9 +52,13 @@ def test_a_tenant_joins_only_its_own_run_even_without_capacity(
 ) -> None:
     web = serve(if_open=JOIN, tenant=lambda company: company)
     queueing = serve(tenant=lambda company: company)
+    place(queueing, actor="running")
     while place(queueing).is_success:
         paxos_island.advance(0)
     problem(place(web, actor="b"), 429)
+    queued_only = serve(if_open={"place": "join_queued"}, tenant=lambda company: company)
+    problem(place(queued_only, actor="running"), 429)
+    assert place(queued_only).status_code == 202
     assert place(web).json()["id"] == orders.inspect("acme/a").run_id
     assert place(web, "own", tenant="bolt").json()["id"] == "own"
 
@@ -65,19 +69,29 @@ def test_a_wrong_option_is_rejected(serve: Any, if_open: Any) -> None:
         serve(if_open=if_open)
 
 
+@pytest.mark.parametrize(
+    ("option", "expected"), [("--join", ["a", "a", "a"]), ("--join-queued", ["a", "b", "b"])]
+)
 def test_the_command_has_the_option(
-    orders: Any, paxos_island: Any, listen: Any, monkeypatch: pytest.MonkeyPatch
+    orders: Any,
+    paxos_island: Any,
+    listen: Any,
+    monkeypatch: pytest.MonkeyPatch,
+    option: str,
+    expected: list[str],
 ) -> None:
     from paxos_ray.cli.app import app
 
     def serve(name: str, api: Any, *_: Any) -> None:
         _, make_app = api.load(is_embedded=True)
         web = listen(make_app(paxos_island, None))
-        ids.extend(place(web, key).json()["id"] for key in ("first", "second"))
+        for key in "abc":
+            ids.append(place(web, key).json()["id"])
+            paxos_island.advance(0)
 
     ids = []
     monkeypatch.setattr("paxos_ray.cli.commands.http._serve_embedded", serve)
     words = "http shop orders tests.http.shop:Order --method=place --port=0 --embed=x"
     with pytest.raises(SystemExit, match="0"):
-        app(args=[*words.split(), "--join=place"])
-    assert ids == ["first", "first"]
+        app(args=[*words.split(), f"{option}=place"])
+    assert ids == expected

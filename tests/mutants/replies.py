@@ -10,11 +10,13 @@ from paxos_ray.durable.runtime.activations import Activations
 from paxos_ray.machines.actors.runs.joins import RunJoins
 from paxos_ray.machines.actors.runs.open_requests import OpenRequests
 from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.simulation.workloads.joining_caller import ONE_RUN, SAME_RUN
 from paxos_ray.simulation.workloads.request_ledger import ANSWERED, COMMITTED_REPLY, WOKEN
-from paxos_ray.simulation.workloads.request_schedule import ONE_RUN, SAME_RUN, RequestSchedule
+from paxos_ray.simulation.workloads.request_schedule import RequestSchedule
 from paxos_ray.simulation.workloads.workflow_ledger import ACCOUNTED, LEFT, SIGNALS
 from tests.core.harness import plant
 from tests.mutants.mutant import mutant
+from tests.mutants.starts import starts
 
 
 def requests(seed: int) -> str | None:
@@ -74,7 +76,19 @@ def open_requests_outlive_their_run(patch: pytest.MonkeyPatch) -> None:
 @mutant(ONE_RUN, run=requests)
 def queued_run_not_joined(patch: pytest.MonkeyPatch) -> None:
     """A start joins a run only once a host has started it."""
-    plant(patch, RunJoins, "_open_run", "while before:", "while False:")
+    plant(patch, RunJoins, "open_runs", "while before:", "while False:")
+
+
+@mutant(ONE_RUN, run=requests)
+def cancelled_run_joined(patch: pytest.MonkeyPatch) -> None:
+    """A start joins a run whose cancellation is in flight."""
+    patch.setattr(RunJoins, "has_cancellation", lambda *_: False)
+
+
+@mutant(ONE_RUN, run=starts)
+def started_run_joined(patch: pytest.MonkeyPatch) -> None:
+    """A start that may join only a queued run joins one that has started."""
+    patch.setattr(RunJoins, "has_started", lambda *_: False)
 
 
 @mutant(SAME_RUN, run=requests)

@@ -384,9 +384,9 @@ class Player:
         start = run.key, str(self.chance.randrange(20)), "work", b"", self.any(b"", b"digest")
         holder = self.any("", other.holder)
         parent = self.any(None, other.as_parent)
-        run.group.call(
-            Store.start_run, *start, self.flag(), holder=holder, parent=parent, joins=True
-        )
+        only_queued = self.level >= Feature.JOINABLE_RUNS and self.flag()
+        fields = {"holder": holder, "parent": parent, "joins": True, "only_queued": only_queued}
+        run.group.call(Store.start_run, *start, self.flag(), **fields)
 
     def play_request(self) -> None:
         """Send a request, and perhaps reply to it or to an earlier one with the same key."""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
 from urllib.parse import quote
 from uuid import UUID
 
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from fastapi import APIRouter
     from starlette.types import ASGIApp
 
+    _Join = Literal["join", "join_queued"]
     _MakeApp = Callable[[paxos_ray.Island, bytes | None], ASGIApp]
     """Builds the application, given an island and its secret."""
 
@@ -74,6 +75,14 @@ def http(
             "--join",
             metavar="NAME",
             help="A workflow for which a start returns the actor's open run.",
+        ),
+    ] = None,
+    join_queued: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--join-queued",
+            metavar="NAME",
+            help="Like --join, but only for a run that has not started.",
         ),
     ] = None,
     error: Annotated[
@@ -130,7 +139,7 @@ def http(
     to update it. Do not start a server with --storage while its island is waiting to be restored,
     because the server would launch the island itself.
 
-    --method, --signal, --request, --join and --error can be repeated.
+    --method, --signal, --request, --join, --join-queued and --error can be repeated.
 
     Listening on a non-loopback address requires a token of at least 16 bytes in the
     PAXOS_RAY_HTTP_TOKEN environment variable. If the variable is set, every request must include it
@@ -160,6 +169,7 @@ def http(
         show_progress,
         tuple(join or ()),
         tuple(request or ()),
+        tuple(join_queued or ()),
     )
     with _bind(listen, port) as listener:
         if folders.is_folder(address):
@@ -189,6 +199,18 @@ class _Api(NamedTuple):
     show_progress: bool
     joins: tuple[str, ...] = ()
     requests: tuple[str, ...] = ()
+    queued_joins: tuple[str, ...] = ()
+
+    def _if_open(self) -> dict[str, _Join]:
+        if_open: dict[str, _Join] = dict.fromkeys(self.joins, "join")
+        for name in self.queued_joins:
+            if if_open.setdefault(name, "join_queued") == "join":
+                raise CommandError(f"use either --join or --join-queued for {name}", Exit.USAGE)
+        for name, choice in if_open.items():
+            if name not in self.methods:
+                option = choice.replace("_", "-")
+                raise CommandError(f"--{option} {name} needs --method {name}", Exit.USAGE)
+        return if_open
 
     def load(
         self, is_embedded: bool, folder: str | None = None, is_ray_client: bool = False
@@ -203,8 +225,7 @@ class _Api(NamedTuple):
         served = imported(self.cls)
         if missing := [each for each in self.methods if not hasattr(served, each)]:
             raise CommandError(f"{self.cls} has no method {missing[0]!r}", Exit.USAGE)
-        if unserved := [name for name in self.joins if name not in self.methods]:
-            raise CommandError(f"--join {unserved[0]} needs --method {unserved[0]}", Exit.USAGE)
+        if_open = self._if_open()
         signals = dict(map(_parse_signal, self.signals))
         requests = dict(map(_parse_request, self.requests))
         errors = dict(map(_parse_error, self.errors))
@@ -219,7 +240,7 @@ class _Api(NamedTuple):
                 methods=self.methods,
                 signals=signals,
                 requests=requests,
-                if_open=dict.fromkeys(self.joins, "join"),
+                if_open=if_open,
                 errors=errors,
                 key_type=_KEY_TYPES[self.key_type],
                 show_progress=self.show_progress,

@@ -130,6 +130,9 @@ def start(
     join: Annotated[
         bool, typer.Option("--join", help="Use the actor's open run of this workflow, if any.")
     ] = False,
+    join_queued: Annotated[
+        bool, typer.Option("--join-queued", help="Like --join, but only if it has not started.")
+    ] = False,
     wait: Annotated[
         bool,
         typer.Option("--wait", help="Wait for the run to finish and print its result instead."),
@@ -144,11 +147,15 @@ def start(
 
     --exact applies to the arguments, not the key.
     """
+    if join and join_queued:
+        raise CommandError("use either --join or --join-queued", Exit.USAGE)
     key = parse_key(actor, key_type)
     values = [parse_argument(argument, exact) for argument in arguments or ()]
     with cluster.running(address):
         bound = find_method(name, group, key, method, timeout)
         bound = bound.options(run_id=id, if_open="join" if join else "queue")
+        if join_queued:
+            bound = bound.options(if_open="join_queued")
         if wait:
             folders.require_program(name, "--wait")
         run = within(timeout, partial(bound.start, *values))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from typing import Any, Final, Literal, NamedTuple, Self
+from typing import Any, Final, Literal, NamedTuple, Self, get_args
 
 from paxos_ray.durable.calling.shares import Owner
 from paxos_ray.handles.call_options import CallOptions
@@ -20,7 +20,7 @@ from paxos_ray.wire.errors import InvalidArgument
 
 MAX_ID_LENGTH: Final = 256
 
-IfOpen = Literal["queue", "join"]
+IfOpen = Literal["queue", "join", "join_queued"]
 
 _START_ADVICE: Final = "use options(…).start(…).result(), or start.remote(…) to avoid waiting"
 
@@ -53,6 +53,7 @@ class GivenOptions(NamedTuple):
     owner: Owner | None = None
     """The owner whose share of capacity the calls use. Only the HTTP router sets this."""
     joins: bool = False
+    only_queued: bool = False
 
     @property
     def is_unordered(self) -> bool:
@@ -68,9 +69,12 @@ class GivenOptions(NamedTuple):
         if (run_id := options.get("run_id")) is not None:
             changed["run_id"] = checked_id(run_id)
         if (if_open := options.get("if_open")) is not None:
-            if if_open not in ("queue", "join"):
-                raise InvalidArgument(f"if_open must be 'queue' or 'join', not {if_open!r}")
-            changed["joins"] = if_open == "join"
+            if if_open not in get_args(IfOpen):
+                raise InvalidArgument(
+                    f"if_open must be 'queue', 'join' or 'join_queued', not {if_open!r}"
+                )
+            changed["joins"] = if_open != "queue"
+            changed["only_queued"] = if_open == "join_queued"
         if (compare_by := options.get("compare_by")) is not None:
             changed["compare_by"] = text("compare_by", compare_by)
         if (create := options.get("create")) is not None:

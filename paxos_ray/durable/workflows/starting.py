@@ -207,6 +207,7 @@ class RunStarter(NamedTuple):
             attributes=self.options.attributes,
             large_value=None if loan is None else (loan.content.id, loan.content.reference),
             joins=self.options.joins,
+            only_queued=self.options.only_queued,
         )
         run: Run[Any] = Run(client, self.group, decode_key(self.key), id)
         attribute_bytes = memory_of(self.options.attributes) if self.options.attributes else 0
@@ -244,13 +245,16 @@ class RunStarter(NamedTuple):
         return response
 
     async def _check_join(self, waiter: Waiter) -> None:
+        only_queued = self.options.only_queued
         if isinstance(sending_context(self.client), CallingContext):
+            option = "if_open='join_queued'" if only_queued else "if_open='join'"
             raise InvalidArgument(
-                f"{self.handle!r} cannot use if_open='join' here: a start in a method is sent with "
-                "the method's commit, so it cannot wait to learn its run. Start it from a step, as "
-                "in `await step(method.options(if_open='join').start, …)`"
+                f"{self.handle!r} cannot use {option} here: a start in a method is sent with the "
+                "method's commit, so it cannot wait to learn its run. Start it from a step, as in "
+                f"`await step(method.options({option}).start, …)`"
             )
-        await waiter.require(Feature.JOINED_STARTS, self.patience_s)
+        level = Feature.JOINABLE_RUNS if only_queued else Feature.JOINED_STARTS
+        await waiter.require(level, self.patience_s)
 
     def _key_for_join(
         self, step: CallingStep, args: Fields, kwargs: dict[str, Any]

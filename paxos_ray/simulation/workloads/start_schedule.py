@@ -2,20 +2,26 @@
 
 A host activates a new run early if it has read that the group has no such limit. In this workload,
 a limit, rate, tenant bound or stop often arrives between that read and the host's commit, forcing
-the store to overrule the host.
+the store to overrule the host. In a quarter of the schedules, starts that join only a queued run
+race with these activations too.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Bounds, share_of
+from paxos_ray.machines.actors.schema.run_rows import BLOCKED, QUEUED
+from paxos_ray.machines.errors import TooManyMessages
+from paxos_ray.machines.operations import Operation
 from paxos_ray.simulation.workloads.actor_ledger import CALL, QUERY
 from paxos_ray.simulation.workloads.actor_schedule import FAULTS, FAULTS_MS
 from paxos_ray.simulation.workloads.admission_schedule import TENANTS, AdmissionSchedule
+from paxos_ray.simulation.workloads.joining_caller import repeat_join, start_or_join
 from paxos_ray.simulation.workloads.workflow_methods import Code
 from paxos_ray.simulation.workloads.workflow_processes import WAYS, WorkflowCaller
 from paxos_ray.simulation.workloads.workflow_schedule import ORDERS
@@ -34,6 +40,8 @@ class StartSchedule(AdmissionSchedule):
             self._batch_bytes = BATCH_BYTES
         self._is_pinned = self._random.random() < 0.3
         self._is_brief = self._random.random() < 0.6  # only longer runs start by sending a message
+        self._has_joins = seed % 4 == 1
+        self._started: set[int] = set()  # the numbers of the runs that have ever left the queue
 
     def _choose_keys(self) -> None:
         super()._choose_keys()
@@ -69,6 +77,23 @@ class StartSchedule(AdmissionSchedule):
         caller.after(at_ms, caller.start, way, key, (tenant, 0, ()) if tenant else ())
         if random.random() < 0.2:  # at any point while the run is starting
             self._clock.at(at_ms + 3 * self._island.delay(), self._hold_runs)
+        if self._has_joins:
+            for _ in range(random.randint(1, 3)):
+                self._clock.at(at_ms + random.randrange(60), self._join_queued, key)
+
+    def _join_queued(self, key: str) -> None:
+        tenant, _ = self._admission.lanes[key]
+        attributes = (tenant, 0, ()) if tenant else None
+        has_key = self._random.random() < 0.5
+        with suppress(TooManyMessages):
+            join = start_or_join(self._island, key, has_key, self._started, attributes)
+            self._clock.after(self._island.delay(), repeat_join, self._island, join)
+
+    def _check_entry(self, operation: Operation | None) -> None:
+        super()._check_entry(operation)
+        if self._has_joins:
+            runs = (run for _, run in self._tables.runs.items())
+            self._started.update(run.number for run in runs if run.state not in (QUEUED, BLOCKED))
 
     def _race(self, key: str) -> None:
         """Let other things happen while an early activation is on its way to the store."""
@@ -84,6 +109,8 @@ class StartSchedule(AdmissionSchedule):
         if random.random() < 0.3:
             (caller,) = self._callers
             caller.after(0, caller.make, random.choice((CALL, QUERY, DELETE)), key)
+        if self._has_joins and random.random() < 0.3:
+            self._join_queued(key)
 
     def _hold_runs(self) -> None:
         """Limit or stop the admission of runs for a while."""

@@ -103,6 +103,13 @@ def test_a_start_can_join_the_open_run(command: Any) -> None:
     assert command(*start, "--id", "first")[:2] == command(*start)[:2] == (0, "first\n")
 
 
+def test_a_start_can_join_only_a_queued_run(refunds: Any, command: Any) -> None:
+    reaches(refunds["ann"].request.start(1), "waiting")
+    start = "start", "ann", "request", 30, "--exact", "--join-queued"
+    assert command(*start, "--id", "next")[:2] == command(*start)[:2] == (0, "next\n")
+    assert command(*start, "--join").code == 2
+
+
 def test_mistakes_have_their_exit_codes_and_change_nothing(refunds: Any, command: Any) -> None:
     run = reaches(refunds["ann"].request.options(run_id="r").start(1), "waiting")
     codes = {

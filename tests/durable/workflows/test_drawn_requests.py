@@ -30,7 +30,7 @@ def a_reply_survives_its_lost_commit(patch):
 
 
 def an_active_run_is_not_joined(patch):
-    plant(patch, RunJoins, "_open_run", "active.method == method", "False")
+    plant(patch, RunJoins, "open_runs", "active.method == method", "False")
 
 
 BUGS = [

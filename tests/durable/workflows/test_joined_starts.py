@@ -239,7 +239,7 @@ def test_the_option_is_rejected_where_it_cannot_work(boxes):
     for call in (joining(boxes["ann"]), joining(boxes["ann"]).send):
         with pytest.raises(paxos_ray.InvalidArgument, match="if_open applies only to start"):
             call()
-    with pytest.raises(paxos_ray.InvalidArgument, match="'queue' or 'join'"):
+    with pytest.raises(paxos_ray.InvalidArgument, match="'queue', 'join' or 'join_queued'"):
         boxes["ann"].sync.options(if_open=True)
     assert not boxes.runs(key="ann")
 
@@ -272,3 +272,17 @@ def test_a_joined_run_stays_in_its_own_parents_place(island):
     child.retry()
     island.advance(0)
     assert child.status().state == "failed"  # it ran again although its parent fills the limit
+
+
+@slow
+def test_an_id_that_joined_is_remembered_for_a_day_despite_shorter_retention(island):
+    boxes = island.actors("boxes", Mailbox, hosts=1, keep_runs_s=60)
+    boxes["ann"].export.start()
+    joined = boxes["ann"].sync.start()
+    start = joining(boxes["ann"], run_id="click").start
+    assert start() == joined
+    newer = boxes["ann"].sync.start()  # which a start without a receipt joins
+    island.advance(timedelta(hours=23, minutes=59))
+    assert start() == joined
+    island.advance(timedelta(minutes=2))
+    assert start() == newer

@@ -8,9 +8,18 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines import value_of
+from paxos_ray.machines.actors import calls
+from paxos_ray.machines.actors.calls import change_of
 from paxos_ray.machines.actors.runs.families import SWEPT_PER_ENTRY
-from paxos_ray.machines.actors.schema.rows import FAILED, HANDLED
-from paxos_ray.machines.actors.schema.run_rows import CANCELLED, PAUSED, WAITING, RunRow
+from paxos_ray.machines.actors.schema.rows import DEAD, FAILED, HANDLED
+from paxos_ray.machines.actors.schema.run_rows import (
+    CANCEL_RUN,
+    CANCELLED,
+    END_RUN,
+    PAUSED,
+    WAITING,
+    RunRow,
+)
 from paxos_ray.machines.operations import REGISTRY
 from tests.machines.actors.group import KEY, NAME, SLOT, Store
 from tests.machines.conftest import ScriptedLog
@@ -106,3 +115,46 @@ def test_a_malformed_start_changes_nothing(arguments: tuple[object, ...]) -> Non
     with pytest.raises(paxos_ray.InvalidArguments):
         family.store.change("for_parent", *arguments)
     assert family.store.ask("summary") == before
+
+
+def is_joined(family: Family, group: str, key: str) -> bool:
+    start = change_of(group, calls.Store.start_run, key, "new", "add", b"", b"", True, joins=True)
+    _, id = value_of(*family.shop.send(start))
+    return id != "new"
+
+
+@pytest.mark.parametrize("order", [CANCEL_RUN, END_RUN])
+@pytest.mark.parametrize("state", [WAITING, PAUSED])
+def test_a_run_is_not_joined_while_its_cancellation_is_in_flight(order: str, state: str) -> None:
+    family = Family(1)
+    family.commit(state)
+    for group, key, id in ((NAME, KEY, "parent"), ("children", "s0", "id")):  # the child is queued
+        assert is_joined(family, group, key)
+        family.shop.send((group, "actors.notify_run", (key, id, order, b"", True)))
+        assert not is_joined(family, group, key)
+
+
+@pytest.mark.parametrize("is_sweeping", [False, True])
+def test_a_descendant_is_not_joined_before_the_cancellation_reaches_it(is_sweeping: bool) -> None:
+    family = Family(5 * SWEPT_PER_ENTRY)
+    last_child = f"s{family.count - 1}"
+    for key, is_cleanup in (("sgrandchild", False), ("scleanup", True)):
+        parent = "children", last_child, "id", is_cleanup
+        start = "actors.start_run", (key, "id", "add", b"", b"", True)
+        family.shop.send(("children", "actors.for_parent", (parent, *start)))
+    family.cancel()
+    if is_sweeping:
+        family.commit(CANCELLED, (CANCEL_NUMBER, HANDLED))
+    assert not is_joined(family, "children", "sgrandchild")
+    assert not is_joined(family, "children", last_child)
+    assert is_joined(family, "children", "scleanup")
+
+
+def test_a_cancellation_that_a_failed_run_missed_does_not_outlast_its_retry() -> None:
+    deployment = {"class": "Cart", "methods": {"add": ""}, "workflows": ["add"], "max_waiting": 9}
+    family = Family(0)
+    family.store.change("notify_run", KEY, "parent", CANCEL_RUN, b"", False)
+    family.commit("failed", (CANCEL_NUMBER, DEAD))
+    family.store.change("deploy", "h", 1, deployment, 1)
+    family.store.change("retry_run", KEY, "parent")
+    assert is_joined(family, NAME, KEY)

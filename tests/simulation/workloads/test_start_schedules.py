@@ -22,6 +22,8 @@ def test_a_few_schedules_hold_and_have_each_kind_of_start() -> None:
         "start confirmed before its activation",
         "start overruled with its activation",
         "start overruled before its activation",
+        "join of a queued run",
+        "run by join behind another",
     ]
     assert [name for name in wanted if not tally.deeds[name]] == []
 

@@ -21,6 +21,7 @@ from paxos_ray.machines.actors.methods.read_checks import ReadChecks
 from paxos_ray.machines.actors.schema.answers import (
     CommitResult,
 )
+from paxos_ray.machines.actors.schema.dependency_rows import CANCELLATION_RECEIVED
 from paxos_ray.machines.actors.schema.family_rows import (
     Parent,
 )
@@ -184,8 +185,9 @@ class CommitMethods(ParentLinks, ReadChecks):
                     if not self._has_begun_as_assumed(run):
                         overruled[name] = None
         ended = self._apply_outcomes(context, commit)
-        if runs and self._runs.families:
-            self._lift_orders([run for run in runs if run.slot in accepted])
+        for run in runs:  # after the cancellations that they received are marked as handled
+            if run.state == CONTINUED and run.slot in accepted:
+                self._lift_cancellation(context, run)
         if runs and commit.results:
             self._retain_called_runs(context, commit.results, runs)
         for row in named(ItemsRow, items) if items else ():  # after actor deletions
@@ -323,14 +325,17 @@ class CommitMethods(ParentLinks, ReadChecks):
         elif run is None and mail.method not in FOR_RUNS:
             self._forget_message((mail.key, mail.id))
 
-    def _lift_orders(self, rows: Sequence[RunRow]) -> None:
-        """Lift the cancellation orders of runs that continue as new.
+    def _lift_cancellation(self, context: Context, continued: RunRow) -> None:
+        """Forget the cancellation of a run that continues as new, and its order for the children.
 
         A run that does so after receiving its cancellation has chosen to keep running.
         """
-        for row in rows:
-            if row.state == CONTINUED and self._runs.active(row.key) == row.id:
-                self._runs.families.lift((row.key, row.id))
+        if self._runs.active(continued.key) != continued.id:
+            return
+        name = continued.key, continued.id
+        self._runs.families.lift(name)
+        if self._runs.dependencies.facts_of(name).cancellation == CANCELLATION_RECEIVED:
+            self._runs.dependencies.note(context, name, cancellation=0)
 
     # -- permits --------------------------------------------------------------------------------
 

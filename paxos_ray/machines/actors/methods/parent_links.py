@@ -71,6 +71,32 @@ class ParentLinks(StoreBase):
             name = run.key, run.id
         return None
 
+    def _is_being_cancelled(self, run: RunRecord) -> bool:
+        """Return whether a run has a cancellation, or one is on its way from an ancestor."""
+        if self._runs.has_cancellation(run):
+            return True
+        store = self
+        families = self._runs.families
+        is_cleanup = False
+        for _ in range(MAX_ANCESTORS):
+            if (link := families.link_of((run.key, run.id))) is None:
+                break
+            is_cleanup |= link.is_cleanup  # only a forced order passes such a link
+            if families.will_sweep(link, force=True):
+                return True
+            if families.will_sweep(link, force=False) and not is_cleanup:
+                return True
+            if (above := store._parent_of((run.key, run.id))) is None:
+                break
+            group, fields = above
+            store = self._stores[group]
+            families = store._runs.families  # noqa: SLF001 - same class
+            run = RunRecord._make(fields)
+            order = families.order_of((run.key, run.id))
+            if order is not None and not order.has_effect and (order.force or not is_cleanup):
+                return True
+        return False
+
     def _link(self, context: Context, parent: Parent, child: RunKey, timer_id: int = 0) -> None:
         families = self._runs.families
         store = self._stores.get(parent.group)

@@ -11,6 +11,7 @@ Each option is a named field of `start_run`, implemented by one private method.
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from typing import Any
 
 from paxos_ray.machines.actors.methods.base import LARGE_VALUE
@@ -64,7 +65,7 @@ class StartMethods(ParentLinks):
     __slots__ = ()
 
     @since(Feature.WORKFLOWS)
-    @fields_since(joins=Feature.JOINED_STARTS)
+    @fields_since(joins=Feature.JOINED_STARTS, only_queued=Feature.JOINABLE_RUNS)
     @change(
         key=TEXT,
         id=TEXT,
@@ -78,6 +79,7 @@ class StartMethods(ParentLinks):
         attributes=GIVEN_ATTRIBUTES,
         large_value=LARGE_VALUE,
         joins=FLAG,
+        only_queued=FLAG,
     )
     def start_run(
         self,
@@ -95,6 +97,7 @@ class StartMethods(ParentLinks):
         attributes: Fields | None = None,
         large_value: tuple[str, Any] | None = None,
         joins: bool = False,
+        only_queued: bool = False,
     ) -> int | tuple[int, str]:
         """Create the run `id` on the actor `key` unless it already exists.
 
@@ -108,11 +111,13 @@ class StartMethods(ParentLinks):
         - `large_value`: The arguments' digest and reference, if the payload is only a placeholder.
         - `joins`: Use the method's open run if there is one. The result is then a pair of the
           number and the run ID, whether the run was joined or created.
+        - `only_queued`: With `joins`, use only a run that has not started.
         """
         if parent is not None and not is_committed:
             self._check_sender(Parent._make(parent))
         name = key, id
-        if joins and (joined := self._join(context, name, method, digest)) is not None:
+        joined = self._join(context, name, method, digest, only_queued) if joins else None
+        if joined is not None:
             name = joined  # from here on, treat this as a duplicate of that run's start
             number = 0
             large_value = None
@@ -134,11 +139,19 @@ class StartMethods(ParentLinks):
         _, id = name
         return (number, id) if joins else number
 
-    def _join(self, context: Context, name: RunKey, method: str, digest: bytes) -> RunKey | None:
+    def _join(
+        self, context: Context, name: RunKey, method: str, digest: bytes, only_queued: bool
+    ) -> RunKey | None:
         """Return the run to join. A start whose ID is taken is a duplicate and joins none."""
         if self._runs.get(*name) is not None or (self._runs.has_erased and self._is_erased(*name)):
             return None
-        run = self._runs.join(context, name, method, digest)
+        key, _ = name
+        candidates = self._runs.open_runs(key, method)
+        if only_queued:
+            candidates = filterfalse(self._runs.has_started, candidates)
+        if context.level >= Feature.JOINABLE_RUNS:
+            candidates = filterfalse(self._is_being_cancelled, candidates)
+        run = self._runs.join(context, name, digest, candidates)
         return None if run is None else (run.key, run.id)
 
     def _create_run(

@@ -174,6 +174,11 @@ class Families:
         self._sweeps.put((*parent, force), Sweep(done=0, last=self._last_place))
         return True
 
+    def will_sweep(self, link: Link, force: bool) -> bool:
+        """Return whether a sweep, forced or not, has yet to reach a child."""
+        sweep = self._sweeps.get((*link.parent_id, force))
+        return sweep is not None and sweep.done < link.place <= sweep.last
+
     def take_swept(self) -> list[tuple[RunKey, bool]]:
         """Pop the next batch of children to cancel, as (child, force) pairs."""
         swept = []

@@ -1,4 +1,4 @@
-"""Finds the run for a start with `if_open="join"` (since `Feature.JOINED_STARTS`).
+"""Finds the run for a start that may join an open one (since `Feature.JOINED_STARTS`).
 
 An ordinary start is idempotent because its run has the start's ID. A start that joins creates no
 run, so something else must remember its outcome. Steps and HTTP requests use an idempotency key. If
@@ -8,14 +8,17 @@ are stored as the actor's idempotency keys, so they expire and are erased like a
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from sys import maxsize
 from typing import Final
 
 from paxos_ray.machines.actors.runs.base import RunsBase
+from paxos_ray.machines.actors.schema.dependency_rows import CANCELLATION_RECEIVED
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.retention_rows import KEEP_RUNS
-from paxos_ray.machines.actors.schema.run_rows import QUEUED, RunKey, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import BLOCKED, QUEUED, RunKey, RunRecord
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased
@@ -32,33 +35,48 @@ class RunJoins(RunsBase):
 
     __slots__ = ()
 
-    def join(self, context: Context, name: RunKey, method: str, digest: bytes) -> RunRecord | None:
+    def join(
+        self, context: Context, name: RunKey, digest: bytes, candidates: Iterator[RunRecord]
+    ) -> RunRecord | None:
         """Return the run to use instead of the new run `name`, or None to create that run.
 
-        `digest` is empty unless the caller chose the ID. Changes nothing if it raises.
+        Unless the start is a repeat, this is the first of the `candidates`. `digest` is empty
+        unless the caller chose the ID. Changes nothing if it raises.
         """
-        key, _ = name
         if digest and (earlier := self._joined_earlier(name, digest)) is not None:
             return earlier
-        run = self._open_run(key, method)
+        run = next(candidates, None)
         if digest and run is not None:
             self._save_receipt(context, name, digest, run)
         return run
 
-    def _open_run(self, key: str, method: str) -> RunRecord | None:
-        """Return the method's run that occupies the actor, or its newest queued run."""
+    def open_runs(self, key: str, method: str) -> Iterator[RunRecord]:
+        """Yield the method's run that occupies the actor, then its queued runs, newest first."""
         active = self.get(key, self.active(key))
         if active is not None and active.method == method:
-            return active
+            yield active
         if not any(self._tables.mail_by_actor.items(*span(key))):
-            return None  # every queued run has a message
+            return  # every queued run has a message
         wanted = RunFilter(states=(QUEUED,), key=key, method=method)
         before = maxsize
         while before:
             found, before = self.search.find(wanted, before, most=1)
-            if found:
-                return found[0]
-        return None
+            yield from found
+
+    def has_started(self, run: RunRecord) -> bool:
+        """Return whether an open run has left the queue, even if a retry put it back."""
+        was_retried = self.families.retries_of((run.key, run.id)).made > 0
+        return was_retried or run.state not in (QUEUED, BLOCKED)
+
+    def has_cancellation(self, run: RunRecord) -> bool:
+        """Return whether a run is about to receive a cancellation, or is cleaning up after one."""
+        name = run.key, run.id
+        number = self.dependencies.facts_of(name).cancellation
+        return (
+            number == CANCELLATION_RECEIVED
+            or self._mail.get(slot_of(run.key), number) is not None
+            or self.families.order_of(name) is not None  # the order can be older than the record
+        )
 
     def _joined_earlier(self, name: RunKey, digest: bytes) -> RunRecord | None:
         key, id = name

@@ -6,6 +6,7 @@ from typing import Final
 
 from paxos_ray.machines.actors.runs.transitions import RunTransitions
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
+from paxos_ray.machines.actors.schema.dependency_rows import CANCELLATION_RECEIVED
 from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
 from paxos_ray.machines.actors.schema.rows import (
     DEAD,
@@ -24,6 +25,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     FOR_RUNS,
     QUEUED,
     SIGNAL_RUN,
+    RunKey,
     RunRecord,
 )
 from paxos_ray.machines.context import Context
@@ -59,6 +61,8 @@ class UnusedMessages(RunTransitions):
                 self.keep_signal(context, mail.key, mail.id, mail.payload)
             elif mail.method in (CANCEL_RUN, END_RUN) and attempt.outcome == DEAD:
                 self.note_late_cancellation(context, mail.key, mail.id)
+            elif mail.method == CANCEL_RUN and context.level >= Feature.JOINABLE_RUNS:
+                self._note_received_cancellation(context, (mail.key, mail.id), attempt.number)
             return attempt._replace(outcome=HANDLED)
         run = self.get(mail.key, mail.id)
         if run is None:
@@ -104,6 +108,10 @@ class UnusedMessages(RunTransitions):
             is_due = self.families.retries_of((key, id)).is_due_at_once
             if is_due and context.level >= Feature.DEPENDENT_RUNS:  # nor may a new attempt
                 self._await_retry_of_parent(run)
+
+    def _note_received_cancellation(self, context: Context, name: RunKey, number: int) -> None:
+        if self.dependencies.facts_of(name).cancellation == number:
+            self.dependencies.note(context, name, cancellation=CANCELLATION_RECEIVED)
 
     def add_late_signal(self, context: Context, run: RunRecord, payload: bytes) -> None:
         """Handle a signal that a method sent to a finished run.

@@ -42,7 +42,8 @@ class RunFacts(NamedTuple):
         is_handler: Whether the store started it to handle another run's failure.
         allowed_code: If its last retry allowed the current code, the sum of all groups' versions at
             that time. Otherwise 0.
-        cancellation: The number of its latest cancellation message.
+        cancellation: The number of its latest cancellation message. Since `Feature.JOINABLE_RUNS`,
+            `CANCELLATION_RECEIVED` replaces that number until the run continues as new.
     """
 
     failed_number: int = 0
@@ -55,6 +56,8 @@ class RunFacts(NamedTuple):
 
 
 NO_FACTS: Final = RunFacts()
+
+CANCELLATION_RECEIVED: Final = -1
 
 
 class RunDependencies(NamedTuple):

@@ -72,6 +72,7 @@ def test_a_field_has_the_same_level_in_each_release():
         if spec.fields
     }
     assert levels["start_run"].pop("joins") == 20
+    assert levels["start_run"].pop("only_queued") == 21
     assert levels == {name: dict.fromkeys(fields.split(), 19) for name, fields in FIELDS.items()}
 
 
