@@ -24,7 +24,7 @@ from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
-from paxos_ray.client.home import home, home_client
+from paxos_ray.client.home import IslandClient, IslandId, home, home_client
 from paxos_ray.client.interfaces import DISTANT_S, Caller, CallFailed, Link, ProcessEnded
 from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.level_gate import LevelGate
@@ -81,7 +81,7 @@ _FRESH_S = 0.2  # see `Client.fresh`
 _NO_QUERIES = seal([])
 
 
-class Client:
+class Client(IslandClient):
     """Sends operations and queries to an island. See `write` and `read`.
 
     Args:
@@ -90,6 +90,7 @@ class Client:
             `LevelGate`.
         subscriptions: Passed by an island embedded in this process, which closes the client when it
             stops.
+        directory: The real path of an embedded island's directory.
     """
 
     is_in_host = False
@@ -113,8 +114,10 @@ class Client:
         link: Link,
         refuse_older: Callable[[], None] | None = None,
         subscriptions: Subscriptions | None = None,
+        directory: str = "",
     ) -> None:
         self.island = link.island
+        self.island_id = IslandId(link.island, directory)
         self.link = link
         self.limits = Limits()
         """The island's limits, or the defaults until the island has reported them."""
@@ -172,7 +175,7 @@ class Client:
         island. Its calls raise `IslandReplaced` if another island has since taken the name.
         """
         own = home.get()
-        if own is not None and own.island == self.island:
+        if own is not None and own.island_id == self.island_id:
             return home_client, ()
         # Stored pickles and digests must not change, so they never refer to a step.
         is_passed_by_step = own is None and current_step.get() is not None
@@ -226,7 +229,7 @@ class Client:
             self._fail_closed(response)
         elif (step or task_of_step.get()) and (writes := waiting_writes()):
             send = partial(self._queue_write, operation, response)
-            writes.add((self.island, target_of(operation)), response, send, self.flow_control)
+            writes.add((self.island_id, target_of(operation)), response, send, self.flow_control)
         else:
             self._calls.waiting.append((operation, response))
             self._wake()

@@ -7,7 +7,44 @@ secret, and still work after the island is restored under a different name.
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
+
+from paxos_ray.machines.classes.running_method import in_replicated_method
+
+
+class IslandId(NamedTuple):
+    """Tells apart the islands that one process uses, since each folder has its own names.
+
+    `directory` is an embedded island's real path, and empty for other islands. It is never stored,
+    because a folder can be moved.
+    """
+
+    name: str
+    directory: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.name!r} in {self.directory}" if self.directory else repr(self.name)
+
+
+class IslandClient:
+    """A `Client`, or an object that finds one when it is used.
+
+    Reading these attributes never connects.
+    """
+
+    island: str
+    """The island's name."""
+
+    island_id: IslandId
+    """Identifies the island. Compare this instead of the name."""
+
+
+def is_same_island(one: IslandClient, other: IslandClient) -> bool:
+    """Return whether the handles of two clients can be equal."""
+    if in_replicated_method():  # a replay must agree, even after the folder was moved
+        return one.island == other.island
+    return one.island_id == other.island_id
+
 
 home: ContextVar[Any] = ContextVar("paxos_ray home", default=None)
 """While this is set to a client, clients of the same island are pickled as `home_client`."""

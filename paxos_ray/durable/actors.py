@@ -330,7 +330,7 @@ class Actors(Messages, Generic[T]):
     def _refuse_own_erasure(self, actor: ActorName) -> None:
         context = current_context.get()
         if isinstance(context, CallingContext):
-            is_own = context._is_of(self._client.island, actor)
+            is_own = context._is_of(self._client.island_id, actor)
         else:
             is_own = (origin := origin_of_task()) is not None and origin.actor == actor
         if is_own:

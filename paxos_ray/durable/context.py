@@ -13,6 +13,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 from zoneinfo import ZoneInfo
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.context_base import CallingContext
 from paxos_ray.durable.calling.erased_writes import without_data
@@ -81,6 +82,7 @@ class ActorGroup(Protocol):
     name: str
     id: str
     island: HostIsland
+    island_id: IslandId
     functions: Mapping[str, Callable[..., Any]]
     max_waiting: int
     application: Application | None
@@ -463,9 +465,9 @@ class ActorContext(CallingContext):
             self._ids[subject] = count
         return blake2b(f"{self.call_id} {subject} {count}".encode(), digest_size=16).hexdigest()
 
-    def _is_of(self, island: str, actor: ActorName | None) -> bool:
+    def _is_of(self, island: IslandId, actor: ActorName | None) -> bool:
         own_name = self._group.name, self._invocation.actor_key
-        return island == self._group.island.name and actor == own_name
+        return island == self._group.island_id and actor == own_name
 
     def _is_erased(self) -> bool:
         return self._invocation.is_erased
@@ -473,20 +475,23 @@ class ActorContext(CallingContext):
     def _allowed_write(self, operation: Operation) -> Operation | None:
         return without_data(operation) if self._invocation.is_erased else operation
 
-    def _is_timer_of(self, island: str, actor: ActorName) -> bool:
+    def _is_timer_of(self, island: IslandId, actor: ActorName) -> bool:
         return self._invocation.timer is not None and self._is_of(island, actor)
 
-    def _handles_failures_of(self, island: str, actor: ActorName) -> bool:
+    def _handles_failures_of(self, island: IslandId, actor: ActorName) -> bool:
         handlers = map(failure_handler, self._group.functions.values())
         method = self._invocation.method
         return bool(method) and self._is_of(island, actor) and method in handlers
 
+    def _may_send_to(self, island: IslandId) -> bool:
+        return island == self._group.island_id
+
     def _check_message(self, message: Message) -> None:
         self._check_open()
-        if message.island != self._group.island.name:
+        if not self._may_send_to(message.island):
             raise InvalidArgument(
-                f"a message to island {message.island!r} cannot be part of a commit on island "
-                f"{self._group.island.name!r}: call its method, with context().call_id as "
+                f"a message to island {message.island} cannot be part of a commit on island "
+                f"{self._group.island_id}: call its method, with context().call_id as "
                 "idempotency key"
             )
         row = SentRow(0, *message.operation, message.delay_ms, message.size)
@@ -564,7 +569,7 @@ class ActorContext(CallingContext):
         )
 
     def _note_call(
-        self, island: str, target: ActorName | None, response: Response[Any]
+        self, island: IslandId, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
         invocation = self._invocation
         if target is not None and is_concurrent(self._group.functions.get(invocation.method)):
@@ -573,7 +578,7 @@ class ActorContext(CallingContext):
                     f"{invocation.method} is a query with waits=False, so it can only call such "
                     "queries of other actors"
                 )
-        if island != self._group.island.name:
+        if island != self._group.island_id:
             return None
         own_name = self._group.name, invocation.actor_key
         # The actor is free again, so the call would run instead of being rejected as circular.
@@ -591,8 +596,8 @@ class ActorContext(CallingContext):
         targets = [target for response, target in calls if target and response.is_awaited]
         return Awaited(self._invocation.id, targets)
 
-    def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
-        if island == self._group.island.name and not self._is_of(island, target):
+    def _note_wait(self, island: IslandId, target: ActorName, wait: Future[Any]) -> None:
+        if island == self._group.island_id and not self._is_of(island, target):
             self._waits[wait] = target
             wait.add_done_callback(self._waits.pop)
 

@@ -29,6 +29,7 @@ from typing import Any, Final, Self, TypeVar, Unpack, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.home import is_same_island
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.reads.read_batches import check_consistency
 from paxos_ray.client.response import Response
@@ -544,7 +545,7 @@ class ActorMethod(ObjectMethod):
         Hosts use this to detect deadlocks between actors, and an undo uses it to wait for the work
         that its step started.
         """
-        island = self._client.island
+        island = self._client.island_id
         if caller.concurrent is None:
             with suppress(PaxosError):  # the call itself will report the same error
                 note_kinds(caller, read_about(self._client, self._object))
@@ -576,7 +577,7 @@ class ActorMethod(ObjectMethod):
         if lazy_hosts:
             note_use(self._client, self._object)
         delivery = self._for_store(Store.deliver, operation, size)
-        return Message(self._client.island, self._object, delivery, 0, size)
+        return Message(self._client.island_id, self._object, delivery, 0, size)
 
     def _post(self, operation: Operation, size: int) -> Response[Any]:
         """Send a program's message. The group's caller keeps it in order with the calls."""
@@ -605,7 +606,7 @@ class ActorMethod(ObjectMethod):
         stored = change_of(
             self._object, method, self._actor, self._method, payload, self._delay_ms, size
         )
-        stored = for_parent(current_parent(self._client.island), stored)
+        stored = for_parent(current_parent(self._client.island_id), stored)
         if keyed is None:
             return stored
         return with_key(stored, keyed.key, keyed.ttl_ms, _digest_as_message(keyed.digest))
@@ -715,7 +716,7 @@ class ActorHandle(ClassHandle[T]):
         if not isinstance(other, ActorHandle):
             return NotImplemented
         same = (self._name, self._key) == (other._name, other._key)
-        return same and self._client.island == other._client.island
+        return same and is_same_island(self._client, other._client)
 
     def __hash__(self) -> int:
         return hash((self._name, self._key))

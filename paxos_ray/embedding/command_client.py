@@ -54,7 +54,8 @@ class CommandProxy(OwnerProxy):
         except BaseException:
             self.close()
             raise
-        self.clients = [Client(LocalLink(name, self, self._hosts))]
+        link = LocalLink(name, self, self._hosts)
+        self.clients = [Client(link, directory=str(directory.resolve()))]
         self._loop.call_soon_threadsafe(spawn, self._stay_connected(line))
 
     def close(self) -> None:

@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.home import IslandClient, IslandId
 from paxos_ray.client.interfaces import Hosts, References
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.durable.source import before_import
@@ -73,6 +74,13 @@ def register_server(island: str, server: IslandServer) -> None:
     _servers[island, server.credentials] = server
 
 
+def register_connection(island: str, proxy: IslandServer) -> None:
+    """Call `register_server`, unless this process embeds a copy of the same folder."""
+    known = _own_client(island, proxy.credentials)
+    if known is None or known.is_folder_client:
+        register_server(island, proxy)
+
+
 def embedded_client(island: str, credentials: Credentials) -> Client:
     """Return the client for an unpickled handle. Users' pickles refer to this function."""
     return _own_client(island, credentials) or cast("Client", _DeferredClient(island, credentials))
@@ -83,13 +91,19 @@ def _own_client(island: str, credentials: Credentials) -> Client | None:
     return server.clients[0] if server is not None and server.running and server.clients else None
 
 
-class _DeferredClient:
+class _DeferredClient(IslandClient):
     """Stands in for a client until its island is embedded here again or runs on Ray."""
 
     def __init__(self, island: str, credentials: Credentials) -> None:
         self.island = island
         self._credentials = credentials
         self._client: Client | None = None
+
+    @property
+    @override
+    def island_id(self) -> IslandId:  # type: ignore[override]  # nobody assigns to it
+        client = self._client or _own_client(self.island, self._credentials)
+        return IslandId(self.island) if client is None else client.island_id
 
     def __getattr__(self, name: str) -> Any:
         if self._client is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -61,6 +62,7 @@ class RunningIsland:
     ) -> None:
         assert settings.storage is not None
         self.name = settings.island
+        self._real_directory = os.path.realpath(settings.storage)
         self._clients: list[Client] = []
         self._clients_lock = threading.RLock()
         self._closed_by: Exception | None = None  # the error for clients
@@ -117,7 +119,7 @@ class RunningIsland:
         """Create a client with its own session."""
         link = LinkWithRay(self.name, self.server, self.hosts)
         feed = self.server.citizen.state.applied_log.event_feed
-        client = Client(link, subscriptions=Subscriptions(feed))
+        client = Client(link, subscriptions=Subscriptions(feed), directory=self._real_directory)
         with self._clients_lock:
             others = [each for each in self._clients[1:] if not each.closed]
             self.server.clients = self._clients = [*self._clients[:1], *others, client]

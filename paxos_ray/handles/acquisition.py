@@ -172,7 +172,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                     if spec.give_back is not None:
                         handle = spec.handle
                         kind = handle.machine.kind
-                        note_grant(handle.client.island, handle.name, kind, answer[1])
+                        note_grant(handle.client.island_id, handle.name, kind, answer[1])
                     return answer, accepted.payload
                 response = None
                 continue

@@ -304,7 +304,7 @@ class Method(Identified, Generic[T]):
             return self._client.read(operation, patience_s, self.consistency)
         response: Response[T] = self._client.write(operation, patience_s)
         if self._method in FOLLOWED_METHODS:
-            note_call(self._client.island, operation, response)
+            note_call(self._client.island_id, operation, response)
         return response
 
     async def _send_async(self, operation: Operation) -> Response[T]:
@@ -312,7 +312,7 @@ class Method(Identified, Generic[T]):
             return await self._client.read_async(operation, self.patience_s, self.consistency)
         response: Response[T] = await self._client.write_async(operation, self.patience_s)
         if self._method in FOLLOWED_METHODS:
-            note_call(self._client.island, operation, response)
+            note_call(self._client.island_id, operation, response)
         return response
 
     def _send_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[Any]:
@@ -354,7 +354,7 @@ class Method(Identified, Generic[T]):
 
     def _message(self, operation: Operation, size: int) -> Message:
         """Build the message that a method sends for this operation."""
-        return Message(self._client.island, "", operation, self._delay_ms, size)
+        return Message(self._client.island_id, "", operation, self._delay_ms, size)
 
     def _post(self, operation: Operation, size: int) -> Response[Any]:
         """Send this operation as a message from a program."""

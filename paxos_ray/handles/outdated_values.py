@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.handles.typed import Convert
 from paxos_ray.machines.operations import Operation
@@ -78,7 +79,7 @@ class _Checks:
 
 
 @lru_cache(maxsize=4096)
-def _checks_of(_island: str, _name: str, _type: object) -> _Checks:
+def _checks_of(_island: IslandId, _name: str, _type: object) -> _Checks:
     return _Checks()
 
 
@@ -94,7 +95,7 @@ class Comparison:
         self._type = value_type
         self._decode = decode
         version = value_type.of if isinstance(value_type.of, type) else value_type.name
-        self._checks = _checks_of(client.island, self._name, version)
+        self._checks = _checks_of(client.island_id, self._name, version)
 
     def decode(self, result: Any) -> Any:
         """Convert the call's result, and check the stored values if a check is due."""

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.handles.idempotency import current_step
 from paxos_ray.machines.context import THREAD_ADVICE, Context, Reading, current_context
@@ -24,7 +25,7 @@ class Message(NamedTuple):
     `island` is the handle's island. For the other fields, see `IslandServices.send`.
     """
 
-    island: str
+    island: IslandId
     store: str
     operation: Operation
     delay_ms: int

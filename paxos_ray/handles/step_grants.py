@@ -10,6 +10,7 @@ from __future__ import annotations
 import threading
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step
 from paxos_ray.handles.idempotency import ends_with_session
@@ -42,7 +43,7 @@ FOLLOWED_METHODS: Final = _ACQUIRING | _RELEASING | _PUTTING | _CLEARING | {"map
 
 
 class _Object(NamedTuple):
-    island: str
+    island: IslandId
     name: str
     kind: str
 
@@ -88,7 +89,7 @@ step_grants: dict[object, _StepGrants] = {}
 _lock = threading.RLock()
 
 
-def note_call(island: str, operation: Operation, response: Response[Any]) -> None:
+def note_call(island: IslandId, operation: Operation, response: Response[Any]) -> None:
     """Record that this process sent a call to one of the `FOLLOWED_METHODS`."""
     step = current_step.get()
     if step is None and not step_grants:
@@ -120,7 +121,7 @@ def note_wait(response: Response[Any]) -> None:
                     del step_grants[step]
 
 
-def note_grant(island: str, name: str, kind: str, number: int) -> None:
+def note_grant(island: IslandId, name: str, kind: str, number: int) -> None:
     """Record that a wait ended with a grant from the object `name`."""
     if (step := current_step.get()) is not None:
         with _lock:

@@ -13,6 +13,7 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.client.steps import (
     TaskOrigin,
@@ -135,7 +136,7 @@ class RayLink(RayConnection):
         assert self._reopen is not None
         if is_for_step:
             arguments = self._reopen, self.island, self.credentials
-            origin = current_step.get()._task_origin(self.island)  # noqa: SLF001 - not for users
+            origin = current_step.get()._task_origin(IslandId(self.island))  # noqa: SLF001 - not for users
             # Any other pickle may be reused for other steps or compared with an earlier one.
             if origin is not None and is_serializing_value():
                 return _reopen_for_step, (*arguments, tuple(origin))

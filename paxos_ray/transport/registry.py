@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, cast
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.home import IslandId
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_shutdown
@@ -97,6 +98,7 @@ class _Unconnected:
 
     def __init__(self, island: str, credentials: Credentials) -> None:
         self.island = island
+        self.island_id = IslandId(island)
         self._credentials = credentials
         self._client: Client | None = None
 

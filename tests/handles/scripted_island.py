@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from paxos_ray import Overloaded
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.core.position import Position
 from paxos_ray.handles.locks import Lock
@@ -20,6 +21,7 @@ class Island:
     raised, and None leaves the call unanswered."""
 
     island = "scripted"
+    island_id = IslandId(island)
     seen = Position(1, 1)
     level = LEVEL
     closed_by = None

@@ -12,6 +12,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, InvalidArguments, Limits, Overloaded, TimedOut, TooLarge
 from paxos_ray.client.flow_control import FlowControl
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.objects import Handle
@@ -27,6 +28,7 @@ class Mute:
     """A client whose island gives only the answers in `answers`. Later calls stay unanswered."""
 
     island = "mute"
+    island_id = IslandId(island)
     level = LEVEL
     limits = Limits(transaction_calls=3)
     link = SimpleNamespace(references=object_refs)

@@ -174,7 +174,7 @@ class ActorCaller:
             call.response.set_error(step_erased("step" if step else "method"))
         elif (step or task_of_step.get()) and (writes := _writes_for(call)):
             client = self._client
-            target = client.island, self._name, call.key
+            target = client.island_id, self._name, call.key
             methods = self.about["methods"] if self.about else {}
             is_query = methods.get(call.method) is True
             send = partial(self._add_copy, call)
@@ -324,7 +324,7 @@ class ActorCaller:
                 response.interrupt(error)
         run = await taken_run(self._client, name, response.step)
         if run.state == FAILED:
-            if (children := response.step._failed_children_on(self._client.island)) is not None:
+            if (children := response.step._failed_children_on(self._client.island_id)) is not None:
                 children.note(name, response)
         return run
 

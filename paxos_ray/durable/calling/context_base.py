@@ -11,7 +11,7 @@ context classes, whose own types refer to handles, so the interface is declared 
 `paxos_ray.context()` returns the same objects to users. The leading underscores only hide these
 members from users. Within the package, use these members freely, but do not use any others.
 
-Most members take the name of the handle's `island`, because a method may also use other islands.
+Most members take the ID of the handle's `island`, because a method may also use other islands.
 Stores on those islands do not know the calling actor, so it has no holder, parent or origin there.
 """
 
@@ -21,6 +21,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final, Protocol
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin, current_step
 from paxos_ray.client.waiting_writes import WaitingWrites
@@ -46,23 +47,23 @@ class CallingContext(HandleContext):
 
     # -- who is calling -------------------------------------------------------------------------
 
-    def _is_of(self, island: str, actor: ActorName | None) -> bool:
+    def _is_of(self, island: IslandId, actor: ActorName | None) -> bool:
         """Return whether the caller belongs to this actor."""
         raise NotImplementedError
 
-    def _is_timer_of(self, island: str, actor: ActorName) -> bool:
+    def _is_timer_of(self, island: IslandId, actor: ActorName) -> bool:
         """Return whether the caller is a method of this actor that one of its timers invoked."""
         raise NotImplementedError
 
-    def _handles_failures_of(self, island: str, actor: ActorName) -> bool:
+    def _handles_failures_of(self, island: IslandId, actor: ActorName) -> bool:
         """Return whether the caller is a workflow's `on_failure` handler on this actor."""
         raise NotImplementedError
 
-    def _parent_on(self, island: str) -> Parent | None:
+    def _parent_on(self, island: IslandId) -> Parent | None:
         """Return the calling run as the parent for runs that it starts, or None outside a run."""
         return None
 
-    def _holder_on(self, island: str) -> str:
+    def _holder_on(self, island: IslandId) -> str:
         """Return the holder name under which the store retains the calling run's children.
 
         Retained children do not expire while the run may still ask for their results. The name is
@@ -70,7 +71,7 @@ class CallingContext(HandleContext):
         """
         return ""
 
-    def _step_holder_on(self, island: str) -> str:
+    def _step_holder_on(self, island: IslandId) -> str:
         """Return the holder name under which the store retains the step's idempotency keys.
 
         The name is empty outside a step or if the keys are not retained.
@@ -101,13 +102,13 @@ class CallingContext(HandleContext):
         """Return the ID of the run that a `start` call creates in `group`."""
         return self._id_for(call)
 
-    def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
+    def _warn_of_own_start(self, island: IslandId, actor: ActorName, id: str, text: str) -> None:
         """Issue the warning `text` if the caller belongs to this actor's run `id`."""
 
     # -- who waits for whom ---------------------------------------------------------------------
 
     def _note_call(
-        self, island: str, target: ActorName | None, response: Response[Any]
+        self, island: IslandId, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
         """Record an actor call so that hosts can detect actors that wait for each other.
 
@@ -116,7 +117,7 @@ class CallingContext(HandleContext):
         """
         raise NotImplementedError
 
-    def _note_wait(self, island: str, target: ActorName, wait: Future[Any]) -> None:
+    def _note_wait(self, island: IslandId, target: ActorName, wait: Future[Any]) -> None:
         """Record a wait for a run on the actor `target` to end or produce output.
 
         The target's host can then be told to prioritize the run.
@@ -168,7 +169,7 @@ class CallingStep(CallingContext):
         """Return the step's unanswered writes, which wait for space if the island is full."""
         raise NotImplementedError
 
-    def _task_origin(self, island: str) -> TaskOrigin | None:
+    def _task_origin(self, island: IslandId) -> TaskOrigin | None:
         """Describe the step for a Ray task that receives a handle, so it can detect mistakes.
 
         Returns None if there is nothing to detect.
@@ -177,7 +178,9 @@ class CallingStep(CallingContext):
 
     # -- work that the step waits for -----------------------------------------------------------
 
-    def _note_callee(self, island: str, callee: Callee, call: Response[Any] | None = None) -> None:
+    def _note_callee(
+        self, island: IslandId, callee: Callee, call: Response[Any] | None = None
+    ) -> None:
         """Record that the attempt is waiting for a run, or for the actor call `call`.
 
         The callee keeps running if the attempt is abandoned, so the step's undo must wait for it.
@@ -192,7 +195,7 @@ class CallingStep(CallingContext):
         """Mark a call as a query, which never waits for a run. Call this before `_note_call`."""
         raise NotImplementedError
 
-    def _failed_children_on(self, island: str) -> FailedRuns | None:
+    def _failed_children_on(self, island: IslandId) -> FailedRuns | None:
         """Return the tracker to use when a wait finds that a run has failed.
 
         Returns None if the step must not retry that run.
@@ -217,7 +220,7 @@ Python function call.
 """
 
 
-def current_parent(island: str) -> Parent | None:
+def current_parent(island: IslandId) -> Parent | None:
     """Return the run whose method or step is executing, as a parent for runs on this island."""
     context = current_context.get()
     return context._parent_on(island) if isinstance(context, CallingContext) else None

@@ -148,6 +148,7 @@ class Runner:
         """The top-level package of the user's class, used to recognize its stack frames."""
 
         self.island = HostIsland(client)
+        self.island_id = client.island_id
         self.states = StateWriter(client, self.code, deployment, full, self.warn)
         self.loops = ActorLoops(self.code, self.package, self._notices)
         self.pending_migrations = PendingMigrations(deployment["cache_bytes"] // CACHE_SHARE)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.machines.actors.schema.family_rows import Parent
@@ -26,17 +27,17 @@ class ContextOfRun(ActorContext):
         # A run started by a timer has the ID of the timer's message.
         return self.run_id
 
-    def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
+    def _warn_of_own_start(self, island: IslandId, actor: ActorName, id: str, text: str) -> None:
         if id == self.run_id and self._is_of(island, actor):
             self._group.warn(text)
 
-    def _holder_on(self, island: str) -> str:
-        if not self._is_holder or island != self._group.island.name:
+    def _holder_on(self, island: IslandId) -> str:
+        if not self._is_holder or island != self._group.island_id:
             return ""
         return holder_of_run(self._group.id, self._invocation.actor_key, self.run_id)
 
-    def _parent_on(self, island: str) -> Parent | None:
-        if island != self._group.island.name:
+    def _parent_on(self, island: IslandId) -> Parent | None:
+        if island != self._group.island_id:
             return None
         return Parent(self._group.name, self._invocation.actor_key, self.run_id, self._is_cleanup)
 

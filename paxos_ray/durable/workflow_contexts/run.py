@@ -18,6 +18,7 @@ from random import Random
 from typing import Any, NoReturn
 from uuid import UUID
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.durable.calling.context_base import with_run_id
 from paxos_ray.durable.calling.large_values import check_size
 from paxos_ray.durable.context import ActorGroup
@@ -322,7 +323,14 @@ class RunContext(ContextOfRun):
         if seen.by_type and message.call and execution.reads_contents:
             execution.arguments.add_message(recipient, message.call)
 
-    def _warn_of_own_start(self, island: str, actor: ActorName, id: str, text: str) -> None:
+    def _may_send_to(self, island: IslandId) -> bool:
+        own = self._group.island_id
+        if island == own or island.name != own.name:
+            return island == own
+        # 0.16 compared only the names. Recording each rejection lets its runs replay such messages.
+        return not self._execution.patched(self._new_id("another island with this name"))
+
+    def _warn_of_own_start(self, island: IslandId, actor: ActorName, id: str, text: str) -> None:
         if not self._execution.is_replaying:
             super()._warn_of_own_start(island, actor, id, text)
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import HomeClientScope, IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
 from paxos_ray.durable.calling.context_base import CallingStep
@@ -113,7 +113,7 @@ class StepCalls(ContextOfRun, CallingStep):
     def _is_fenced_in_store(self) -> bool:
         """Look up an unused key of this step, which counts as erased if its run does."""
         island = self._group.island
-        key = with_holder("", self._step_holder_on(island.name))
+        key = with_holder("", self._step_holder_on(self._group.island_id))
         query = query_of(self._group.name, Store.fetch, [("result or quota", key)])
         with suppress(PaxosError):  # an outage must not fail a step's write
             (found,) = call_store(island._client, query, _ERASURE_CHECK_TIMEOUT_S)  # noqa: SLF001
@@ -140,12 +140,12 @@ class StepCalls(ContextOfRun, CallingStep):
                 f"a step can make at most {MAX_KEYS:,} calls that get idempotency keys: use "
                 "several steps, or step.options(idempotency_keys=False)"
             )
-        holder = self._step_holder_on(self._group.island.name)
+        holder = self._step_holder_on(self._group.island_id)
         return IdempotencyKey(
             with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )
 
-    def _step_holder_on(self, island: str) -> str:
+    def _step_holder_on(self, island: IslandId) -> str:
         of_run = self._holder_on(island)
         return of_run + self._attempt.step.tag if of_run else ""
 
@@ -194,8 +194,8 @@ class StepCalls(ContextOfRun, CallingStep):
         step = self._attempt.step
         return self._attempt.number > 1 and not step.is_new and step.options.idempotency_keys
 
-    def _task_origin(self, island: str) -> TaskOrigin | None:
-        is_task = self._attempt.step.target.is_remote and island == self._group.island.name
+    def _task_origin(self, island: IslandId) -> TaskOrigin | None:
+        is_task = self._attempt.step.target.is_remote and island == self._group.island_id
         if not (is_task or self._is_repeat):
             return None
         actor = (self._group.name, self._invocation.actor_key) if is_task else None
@@ -204,7 +204,7 @@ class StepCalls(ContextOfRun, CallingStep):
     # -- work that the step waits for -----------------------------------------------------------
 
     def _note_call(
-        self, island: str, target: ActorName | None, response: Response[Any]
+        self, island: IslandId, target: ActorName | None, response: Response[Any]
     ) -> Origin | None:
         if self._is_of(island, target):
             raise CircularCall(
@@ -218,9 +218,11 @@ class StepCalls(ContextOfRun, CallingStep):
         origin = origin._replace(turn_id=self.run_id)
         return origin.cleaning_up() if self._is_cleanup and self._parent_on(island) else origin
 
-    def _note_callee(self, island: str, callee: Callee, call: Response[Any] | None = None) -> None:
+    def _note_callee(
+        self, island: IslandId, callee: Callee, call: Response[Any] | None = None
+    ) -> None:
         callees = self._attempt.callees
-        if island == self._group.island.name:
+        if island == self._group.island_id:
             callees[callee if call is None else call] = callee
             if call is not None:
                 call.when_done(partial(callees.pop, call, None))
@@ -235,7 +237,7 @@ class StepCalls(ContextOfRun, CallingStep):
         self._queries.add(response)
         response.when_done(partial(self._queries.discard, response))
 
-    def _failed_children_on(self, island: str) -> FailedChildren | None:
+    def _failed_children_on(self, island: IslandId) -> FailedChildren | None:
         parent = self._parent_on(island)
         attempt = self._attempt
         if parent is None or attempt.is_over:

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import HomeClientScope, is_same_island
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.durable.calling.context_base import current_parent
@@ -121,7 +121,7 @@ class Run(Identified, Generic[R]):
         # The run whose code created or loaded this handle, if any. The store must be told when that
         # run receives this run's error, even in a thread without its context (rule "delivered
         # errors").
-        self._owner = current_parent(client.island)
+        self._owner = current_parent(client.island_id)
         self._new_until = 0.0  # see `StartResponse.new_for_s`
 
     def __repr__(self) -> str:
@@ -132,7 +132,9 @@ class Run(Identified, Generic[R]):
         return Run, (self._client, self.group, self.key, self.id)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Run) and self._identity == other._identity
+        if not isinstance(other, Run) or self._identity != other._identity:
+            return False
+        return is_same_island(self._client, other._client)
 
     def __hash__(self) -> int:
         return hash(self._identity)

@@ -174,7 +174,7 @@ class RunStarter(NamedTuple):
         if self.options.joins and (step := calling_step()) is not None:
             key = self._key_for_join(step, args, kwargs)
             id = self.options.run_id or tag_of(key.key)
-            holder = step._holder_on(client.island)
+            holder = step._holder_on(client.island_id)
         else:
             id, holder = self._id_and_holder(args, kwargs)
         if self.options.run_id is not None:
@@ -191,7 +191,7 @@ class RunStarter(NamedTuple):
         if API in sys.modules:
             payload = with_current_header(payload)
         is_committed = isinstance(sending_context(client), CallingContext)
-        parent = current_parent(client.island)
+        parent = current_parent(client.island_id)
         start = change_of(
             self.group,
             Store.start_run,
@@ -214,7 +214,7 @@ class RunStarter(NamedTuple):
         response = StartResponse(run, _START_BYTES + len(payload) + attribute_bytes)
         if is_committed:
             message = Message(
-                island=client.island,
+                island=client.island_id,
                 store=self.group,
                 operation=start,
                 delay_ms=0,
@@ -266,7 +266,7 @@ class RunStarter(NamedTuple):
         call = with_run_id((self.handle, args, kwargs), self.options.run_id or "")
         if (key := step._key_for_call(call)) is not None:
             return key
-        holder = step._step_holder_on(self.client.island)
+        holder = step._step_holder_on(self.client.island_id)
         return IdempotencyKey(
             with_holder(step._id_for_run(call, self.group), holder), _STEP_KEY_TTL_MS
         )
@@ -276,7 +276,7 @@ class RunStarter(NamedTuple):
         actor = ActorName(self.group, self.key)
         text = _OWN_ID_WARNING.format(self.method)
         if isinstance(context := current_context.get(), CallingContext):
-            context._warn_of_own_start(self.client.island, actor, id, text)
+            context._warn_of_own_start(self.client.island_id, actor, id, text)
         elif (origin := origin_of_task()) is not None and origin.actor == actor:
             # A Ray task knows only its actor, whose other runs are queued or have ended.
             with suppress(UnknownRun):
@@ -334,7 +334,7 @@ class RunStarter(NamedTuple):
         return ActorCaller.of(self.client, self.group)
 
     def _check_parent(self) -> None:
-        if current_parent(self.client.island) is None:
+        if current_parent(self.client.island_id) is None:
             raise NoContext(
                 f"{self.handle!r} has no parent here, so it was not started: use "
                 "in_parents_place in a workflow or a step on the same island, and pass the run "
@@ -395,8 +395,8 @@ class RunStarter(NamedTuple):
             if self.options.run_id is None and self.idempotency_key is None and task_origin.get():
                 warn_of_repeat(client, f"{self.group}.{self.method}", option="run_id")
             return self.options.run_id or uuid4().hex, ""
-        holder = context._holder_on(client.island)
+        holder = context._holder_on(client.island_id)
         if self.options.run_id is not None:
             return self.options.run_id, holder
-        holder = context._step_holder_on(client.island) or holder
+        holder = context._step_holder_on(client.island_id) or holder
         return context._id_for_run((self.handle, args, kwargs), self.group), holder

@@ -10,11 +10,14 @@ import atexit
 import os
 import sys
 import threading
+from contextlib import suppress
 from typing import Any, cast
+
+from typing_extensions import override
 
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import home, home_client
+from paxos_ray.client.home import IslandClient, IslandId, home, home_client
 from paxos_ray.embedding.clients.worker_proxy import Target, WorkerProxy, outage_timeouts_s
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.island.island import embedded_islands
@@ -22,6 +25,7 @@ from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.paths import is_same
+from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.signing import Credentials
 
 EXIT_TIMEOUT_S = 5.0
@@ -33,7 +37,7 @@ _inherited: list[WorkerProxy] = []  # keeps their finalizers from running in a f
 _lock = threading.RLock()
 
 
-class FolderClient:
+class FolderClient(IslandClient):
     """Delegates to the right `Client` for a folder.
 
     That is the client of a test island, of the island embedded in this process, or of the
@@ -48,6 +52,14 @@ class FolderClient:
         self._test_client: Client | None = None
         self._embedded: tuple[object, Client | None] = None, None
 
+    @property
+    @override
+    def island_id(self) -> IslandId:  # type: ignore[override]  # nobody assigns to it
+        with suppress(NotAdmitted):  # the first call raises it
+            if (local := self._local_client()) is not None:
+                return local.island_id
+        return IslandId(self.island, self.target.directory)
+
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):  # introspection must not connect
             raise AttributeError(name)
@@ -55,7 +67,7 @@ class FolderClient:
 
     def __reduce__(self) -> tuple[Any, ...]:
         own = home.get()
-        if own is not None and own.island == self.island:
+        if own is not None and own.island_id == self.island_id:
             return home_client, ()
         return folder_client, tuple(self.target)
 
@@ -76,6 +88,14 @@ class FolderClient:
         return self._proxy.running
 
     def _current(self) -> Client:
+        if (local := self._local_client()) is not None:
+            return local
+        proxy = self._proxy
+        if proxy is None or proxy.is_orphan:
+            proxy = self._connect()
+        return proxy.client
+
+    def _local_client(self) -> Client | None:
         own = self._embedded_client() if embedded_islands else None
         if test_islands:
             test_island = stand_in_for(self.island)
@@ -86,12 +106,7 @@ class FolderClient:
                 return self._test_client
         if own is not None:
             return own
-        if self._test_client is not None:
-            return self._test_client  # a thread that outlives its test must not reach the folder
-        proxy = self._proxy
-        if proxy is None or proxy.is_orphan:
-            proxy = self._connect()
-        return proxy.client
+        return self._test_client  # a thread that outlives its test must not reach the folder
 
     def _embedded_client(self) -> Client | None:
         registration = embedded_islands.get(self.island)

@@ -28,8 +28,8 @@ class ClientIsland(SingleNodeIsland):
     @override
     def __reduce__(self) -> tuple[Any, ...]:
         own = home.get()
-        if own is not None and own.island == self.name:  # stored code must also work on Ray
-            return HostIsland, (self._client,)
+        if own is not None and own.island_id == self._client.island_id:
+            return HostIsland, (self._client,)  # stored code must also work on Ray
         return ClientIsland, (self.name, self._client, self._storage)
 
     @override

@@ -25,7 +25,7 @@ from paxos_ray.embedding import owner_socket
 from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome, Request
 from paxos_ray.embedding.owner_proxy import RESPONSE_TIMEOUT_S, OwnerProxy
 from paxos_ray.embedding.owner_record import PROTOCOL, Owner
-from paxos_ray.embedding.ray_use import LinkWithRay, register_server
+from paxos_ray.embedding.ray_use import LinkWithRay, register_connection
 from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.lines.line import Line
 from paxos_ray.local.server import Done
@@ -90,7 +90,7 @@ class WorkerProxy(OwnerProxy):
         link = _Link(self.name, self, self._hosts)
         link.unpickle = unpickle
         link.target = target
-        self.client = Client(link)
+        self.client = Client(link, directory=target.directory)
         self.client.is_folder_client = True
         # Every worker that accepts clients is at this level or above.
         self.client.level = OLDEST_SERVED
@@ -224,7 +224,7 @@ class WorkerProxy(OwnerProxy):
             for group in self.client.callers.copy():
                 ActorCaller.of(self.client, group).excuse_lost_hosts()
         worker_scripts.add(owner.command.removesuffix(".py"))
-        register_server(self.name, self)
+        register_connection(self.name, self)
         self.client.fetch_limits()
 
     def _no_worker_message(self, owner: Owner) -> str:

@@ -133,7 +133,8 @@ class SimulatedRunner:
         self.states = _States(island, version)
         self.name = GROUP
         self.id = GROUP
-        self.island: Any = SimpleNamespace(name=ISLAND)  # no simulated method asks it for handles
+        self.island: Any = SimpleNamespace(name=ISLAND.name)  # no method asks it for handles
+        self.island_id = ISLAND
         self.functions = self.code.functions
         self.max_waiting = MAX_WAITING
         self.application: Any = None

@@ -156,11 +156,11 @@ class RunRequests:
         """
         step = calling_step()
         assert step is not None
-        step._note_callee(self._client.island, Callee(*self._name))
+        step._note_callee(self._client.island_id, Callee(*self._name))
         status = await self._read_status(timeout_s)
         if status.state != FAILED:
             return not status.has_ended
-        children = step._failed_children_on(self._client.island)
+        children = step._failed_children_on(self._client.island_id)
         return children is not None and await self._write_until_answered(
             children.retrying(self._name)
         )
@@ -169,7 +169,7 @@ class RunRequests:
         """Record that the calling step receives an error instead of the run's result."""
         step = calling_step()
         assert step is not None
-        if (children := step._failed_children_on(self._client.island)) is not None:
+        if (children := step._failed_children_on(self._client.island_id)) is not None:
             children.note(self._name, Response.failed(error))
 
     async def _read_status(self, timeout_s: Duration) -> RunStatus:
@@ -290,7 +290,7 @@ class RunRequests:
         if version != _NOT_CHOSEN_YET:
             return version
         context = calling_context()
-        if context is not None and context._is_of(self._client.island, self._actor):
+        if context is not None and context._is_of(self._client.island_id, self._actor):
             return None  # the run cannot resume until the caller releases its actor
         return await self._chosen_version()
 
@@ -449,7 +449,7 @@ class RunRequests:
         step = calling_step()
         if step is None:
             return None
-        parent = step._parent_on(self._client.island)
+        parent = step._parent_on(self._client.island_id)
         return None if parent is None else tuple(parent)
 
     def _asking_timer(self) -> Fields | None:
@@ -459,7 +459,7 @@ class RunRequests:
         retry later.
         """
         context = calling_context()
-        if context is None or not context._is_timer_of(self._client.island, self._actor):
+        if context is None or not context._is_timer_of(self._client.island_id, self._actor):
             return None
         return tuple(Parent(*self._actor, id="", is_cleanup=False))
 
@@ -467,7 +467,7 @@ class RunRequests:
         """Return whether the caller is a failure handler of the run's actor."""
         context = calling_context()
         return context is not None and context._handles_failures_of(
-            self._client.island, self._actor
+            self._client.island_id, self._actor
         )
 
     # -- sending --------------------------------------------------------------------------------
@@ -485,7 +485,7 @@ class RunRequests:
     def _send_with_turn(self, operation: Operation, size: int, call: tuple[Any, ...]) -> bool:
         """See `send_with_turn`. Replay identifies the message by the arguments in `call`."""
         message = Message(
-            island=self._client.island,
+            island=self._client.island_id,
             store=self._name.group,
             operation=operation,
             delay_ms=0,

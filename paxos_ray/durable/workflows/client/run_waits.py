@@ -140,7 +140,7 @@ class EndWait:
         refuse_nested_call(client.island)
         if step is not None and is_open:
             actor = ActorName(self._name.group, self._name.key)
-            step._note_call(client.island, actor, as_call)
+            step._note_call(client.island_id, actor, as_call)
         is_for_step = self._owner is not None or is_in_step()
         waiting = reply_of(client, self._name, is_for_step, step, self._is_new)
         reply = submit_wait(client, self._name, waiting)
@@ -258,5 +258,5 @@ def submit_wait(client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) 
     context = current_context.get()
     if isinstance(context, CallingContext):
         actor = ActorName(name.group, name.key)
-        context._note_wait(client.island, actor, future)
+        context._note_wait(client.island_id, actor, future)
     return future
