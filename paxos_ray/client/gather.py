@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
@@ -187,6 +187,10 @@ class _JointResponse(Response[list[Any]]):
     def _results(self) -> list[Any]:
         done = [part for part in self._parts if part.done()]
         return [part.result() if part.error is None else part.error for part in done]
+
+    def _leaves(self) -> Iterator[Response[Any]]:
+        for part in self._parts:
+            yield from part._leaves()  # noqa: SLF001 - the base class
 
     def _call_when_done(self, callback: Callable[[], object]) -> None:
         self._counters[callback] = counter = _PartCounter(self, callback, len(self._parts))

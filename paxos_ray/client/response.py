@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, Final, Generic, Self, TypeVar
 
@@ -136,6 +136,8 @@ class Response(Generic[T], metaclass=_WithAdvice):
             wake = wakeup.set
             self._call_when_done(wake)
             try:
+                if program_waits.is_recording:
+                    program_waits.note_response(self, wake)
                 woken = wakeup.wait(None if deadline is None else deadline.timeout_s())
                 if not woken and not self.done():
                     explain = self.explain_timeout
@@ -143,6 +145,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
                     message = f"no result within {limit_s:g} s; the call continues{cause}"
                     raise timed_out(message) from None
             finally:
+                program_waits.responses.pop(wake, None)
                 self._forget(wake)
             if self.done() or not waits_through_outage():
                 break
@@ -173,8 +176,11 @@ class Response(Generic[T], metaclass=_WithAdvice):
             wake = partial(_wake, future)
             self._call_when_done(wake)
             try:
+                if program_waits.is_recording:
+                    program_waits.note_response(self, wake)
                 yield from future
             finally:
+                program_waits.responses.pop(wake, None)
                 self._forget(wake)
             if self.done() or not waits_through_outage():
                 break
@@ -231,18 +237,18 @@ class Response(Generic[T], metaclass=_WithAdvice):
         sees the other's write.
         """
         self._callbacks.append(callback)
-        if program_waits.is_recording:
-            program_waits.note_response(self)
         if self._done:
             callback()
 
     def _forget(self, callback: Callable[[], object]) -> None:
         """Remove a callback."""
-        if program_waits.is_recording:
-            program_waits.responses.discard(self)
         if self._callbacks:
             with contextlib.suppress(ValueError):  # the callback has already run
                 self._callbacks.remove(callback)
+
+    def _leaves(self) -> Iterator[Response[Any]]:
+        """Yield the responses to single calls that make up this one."""
+        yield self
 
     def _call_all(self) -> None:
         callbacks = self._callbacks

@@ -11,6 +11,7 @@ import weakref
 from contextlib import suppress
 from importlib import import_module
 
+from paxos_ray import real_time
 from paxos_ray.client import program_end, program_waits
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.runtime import program_stop
@@ -35,6 +36,7 @@ _parents_islands: list[RunningIsland] = []  # so that their finalizers do not ru
 
 def stop_with_program(island: RunningIsland) -> None:
     """Arrange to stop the island even if the program exits without running exit handlers."""
+    program_waits.is_recording = True
     signals.handle(signals.Observer(_on_signal, _drain, _stop_from_handler, _has_grace_period))
     # Executors shut down before `atexit`, in hooks that they register on import. The last one
     # registered runs first.
@@ -102,7 +104,7 @@ def _note_stopping(is_likely: bool = True) -> None:
     if any(state.holds_failures for state in states):
         hold_s = max(hold_s, _hold.left_s())
     _hold = Deadline(hold_s)
-    program_waits.reset(records=True)
+    program_waits.set_stopping(True)
     for state in states:
         state.holds_failures = True
     _note_ending()
@@ -118,6 +120,9 @@ def _on_signal(number: int) -> None:
         if is_interactive():
             return
     is_reload = number == signal.SIGHUP and callable(signal.getsignal(number))
+    if not is_reload:
+        for island in _started_islands():
+            island.shutdown.state.signaled_at = real_time.monotonic()
     _note_stopping(is_likely=not is_reload)
 
 
@@ -129,7 +134,7 @@ def is_interactive() -> bool:
 
 def _end_hold(notice: object) -> None:
     if notice is _latest_notice:
-        program_waits.reset(records=False)
+        program_waits.set_stopping(False)
         for island in _started_islands():
             island.shutdown.resume()
 
@@ -226,7 +231,8 @@ def _stop_all() -> None:
 def _leave_to_parent() -> None:
     islands = live_islands.copy()
     live_islands.clear()
-    program_waits.reset(records=False)
+    program_waits.set_stopping(False)
+    program_waits.runs.clear()  # the parent's threads are gone
     if islands:
         keep_inherited()
     _parents_islands.extend(islands)

@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from paxos_ray import real_time
@@ -15,6 +16,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.response import Response
 from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.program_stop import ProgramStop
 from paxos_ray.embedding import signals
 from paxos_ray.local.server import outcome_of, settle
@@ -170,39 +172,44 @@ class Shutdown:
         self._pending_calls = {response for response, _ in self._unanswered()}
         return self._is_running()
 
-    def _awaited(self) -> set[ActorName]:
-        """Return the actors that the program is directly or indirectly waiting for.
-
-        The result is empty if the program is stopping regardless.
-        """
-        if self.is_active or signals.is_dying():
-            return set()
-        awaited: set[ActorName] = set()
+    def _awaited(self) -> dict[ActorName, float]:
+        """See `ProgramStop.awaited_by_program`. Empty if the program is stopping regardless."""
+        if self.is_active or signals.is_dying() or not program_waits.is_stopping:
+            return {}
+        awaited: dict[ActorName, float] = {}
         unvisited = list(self._directly_awaited())
         while unvisited:
-            actor = unvisited.pop()
-            if actor not in awaited:
-                awaited.add(actor)
+            actor, hold_s = unvisited.pop()
+            if hold_s < awaited.get(actor, inf):
+                awaited[actor] = hold_s
                 for guard in self.state.guards:
-                    unvisited += guard.awaited_by(actor)
+                    unvisited += [(target, hold_s) for target in guard.awaited_by(actor)]
         return awaited
 
-    def _directly_awaited(self) -> Iterator[ActorName]:
+    def _directly_awaited(self) -> Iterator[tuple[ActorName, float]]:
+        for target in program_waits.polled():
+            if target.island == self._client.island:
+                yield ActorName(target.group, target.key), program_stop.REQUEST_HOLD_S
+        for target, task in program_waits.runs.copy().values():
+            if target.island == self._client.island and not task.is_abandoned:
+                yield ActorName(target.group, target.key), _hold_s_for(task)
+        waits = program_waits.responses.copy().values()
+        actors = self._called_actors() if waits else {}
+        for response, task in waits:
+            if not task.is_abandoned:
+                for call in actors.keys() & response._leaves():  # noqa: SLF001
+                    yield actors[call], _hold_s_for(task)
+
+    def _called_actors(self) -> dict[Response[Any], ActorName]:
+        """Return the actor for each of the program's calls that has no result yet."""
         from paxos_ray.durable.calling.caller import ActorCaller
 
-        for wait in program_waits.runs.copy().values():
-            if wait.island == self._client.island:
-                yield ActorName(wait.group, wait.key)
-        responses = {response for response in program_waits.responses.copy() if response.is_awaited}
-        if not responses:
-            return
-        for response, actor in self._unanswered():
-            if actor is not None and response in responses:
-                yield actor
+        actors = {response: actor for response, actor in self._unanswered() if actor is not None}
         for group, caller in self._client.callers.copy().items():
             if isinstance(caller, ActorCaller):
-                for response in responses & caller.run_keys.keys():
-                    yield ActorName(group, caller.run_keys[response])
+                for response, key in caller.run_keys.items():
+                    actors[response] = ActorName(group, key)
+        return actors
 
     def _has_work(self) -> bool:
         return self._is_running() or self._is_recording()
@@ -253,6 +260,10 @@ class Shutdown:
         if dropped := sum(1 for _ in self._unanswered()):
             losses.append(f"dropped {_count(dropped, 'unanswered call')} of this program")
         return losses
+
+
+def _hold_s_for(task: program_waits.ProgramTask) -> float:
+    return program_stop.BRIEF_HOLD_S if task.blocks_exit else program_stop.REQUEST_HOLD_S
 
 
 def _in_loop(function: Callable[[], T], default: T) -> T:

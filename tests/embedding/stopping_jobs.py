@@ -1,6 +1,9 @@
 """An actor class and helpers for tests that stop an island while it is working."""
 
+import signal
 import time
+
+import pytest
 
 import paxos_ray
 from paxos_ray import step
@@ -55,6 +58,11 @@ def start_stopping(island, threads):
     guards = island._running.shutdown.state.guards
     until(lambda: all(guard._steps.is_draining for guard in guards.copy()))
     return stopping
+
+
+def press_ctrl_c():
+    with pytest.raises(KeyboardInterrupt):
+        signal.raise_signal(signal.SIGINT)
 
 
 def other_client(island):

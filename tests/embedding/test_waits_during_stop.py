@@ -13,7 +13,14 @@ import paxos_ray
 from paxos_ray import step
 from paxos_ray.durable.runtime import program_stop, stop_guard
 from tests.embedding.owners import Programs
-from tests.embedding.stopping_jobs import LONG_GRACE_S, Job, other_client, start_stopping, work
+from tests.embedding.stopping_jobs import (
+    LONG_GRACE_S,
+    Job,
+    other_client,
+    press_ctrl_c,
+    start_stopping,
+    work,
+)
 from tests.support.soon import SOON_S, until
 
 
@@ -190,11 +197,6 @@ def test_a_step_is_not_postponed_past_its_timeout(embed, tmp_path, threads, in_c
     stopping.result(SOON_S)
     assert (tmp_path / "charge").exists()
     assert not (tmp_path / "ship").exists()
-
-
-def press_ctrl_c():
-    with pytest.raises(KeyboardInterrupt):
-        signal.raise_signal(signal.SIGINT)
 
 
 def test_neither_a_timer_nor_a_daemon_thread_ends_a_hold(embed, tmp_path, caplog, monkeypatch):

@@ -17,6 +17,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import in_event_loop
@@ -163,6 +164,8 @@ class ActorCaller:
             note_use(self._client, self._name)
         if self._client.on_send is not None:
             self._client.on_send((self._name, call.key, call.method, call.payload))
+        if program_waits.is_stopping and self.about and self.about["methods"].get(call.method):
+            program_waits.note_poll(program_waits.Target(self._client.island, self._name, call.key))
         error = self._client.closed_by
         step = current_step.get()
         context = step or current_context.get()

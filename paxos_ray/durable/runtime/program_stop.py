@@ -11,9 +11,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
+from paxos_ray import real_time
+from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry
 from paxos_ray.machines.values.reprs import escaped_lines
 
 if TYPE_CHECKING:
@@ -31,6 +34,13 @@ HOLD_S: Final = 60.0
 
 BRIEF_HOLD_S: Final = 2.0
 """How long a failure is held if the program is probably not stopping, or if it blocks a caller."""
+
+REQUEST_HOLD_S: Final = 5.0
+"""How long a failure is held if a coroutine or a server's thread is waiting for it.
+
+A server that is finishing its requests needs the failure. A background task looks the same, but its
+program may be closing the clients that steps use, and needs time to exit.
+"""
 
 NOTICE_DELAY_S: Final = 0.1
 """How long to wait for a sign of a shutdown before recording an error.
@@ -50,18 +60,21 @@ class ProgramStop(Generic[Guard]):
     Args:
         is_own_caller: Takes a group and a caller ID, and returns whether the caller is this
             program.
-        awaited_by_program: Returns the actors that the program needs before it can exit.
+        awaited_by_program: Returns the actors that the program is directly or indirectly waiting
+            for, each with the time for which its failures are held.
     """
 
     def __init__(
         self,
         is_own_caller: Callable[[str, str], bool],
-        awaited_by_program: Callable[[], set[ActorName]],
+        awaited_by_program: Callable[[], dict[ActorName, float]],
     ) -> None:
         self.is_own_caller = is_own_caller
         self.awaited_by_program = awaited_by_program
         self.restart_ms = 0.0
         """While draining, the time by which the island is expected to be running again."""
+        self.signaled_at = -inf
+        """When the program last received a signal that asks it to stop."""
         self.holds_failures = False
         self.is_draining = False
         """Whether new steps and messages start only if running work waits for them."""
@@ -84,6 +97,24 @@ class ProgramStop(Generic[Guard]):
         self.holds_failures = self.is_certain
         self._logged = 0
 
+    def awaited_entry(
+        self, failure: Entry, began: float, failed_at: float, hold_s: float
+    ) -> Entry | None:
+        """Return what to record for a failed attempt that the program waits for, or None to wait.
+
+        Only a step's final error can send its run down an error branch. If the attempt `began`
+        before the signal, that signal may have killed its subprocess, so the step runs again as it
+        would on the next start.
+        """
+        held_s = real_time.monotonic() - failed_at
+        if held_s < NOTICE_DELAY_S:  # the signal may be about to end the wait
+            return None
+        if failure.kind != ERROR:
+            return failure
+        if began < self.signaled_at:
+            return Entry(FAILED_ATTEMPT, failure.name, error=failure.error, is_restart=True)
+        return failure if held_s >= hold_s else None
+
     def log_held(self, work: str, error: str) -> None:
         """Log the held failure of the step, message or call that `work` describes."""
         self._logged += 1
@@ -91,7 +122,7 @@ class ProgramStop(Generic[Guard]):
             error = error.strip().rpartition("\n")[2]
         log.warning(
             "%s failed while the program is stopping, so it will run again on the next start. If "
-            "the program keeps running instead, the failure is recorded within %g s: %s",
+            "the program waits for it or keeps running, it is retried or recorded within %g s: %s",
             work,
             HOLD_S,
             escaped_lines(error),

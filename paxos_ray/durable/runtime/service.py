@@ -142,7 +142,7 @@ class HostService:
         stop = stop_of(client)
         self._guard: StopGuard | None = None
         if stop is not None:
-            self._guard = StopGuard(stop, name, self.host, self._lock, self.waits_for)
+            self._guard = StopGuard(stop, name, self.host, self._lock, self._awaited_by)
         self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
         self._activations.needs_import = self._earlier.needs_import
         turns = self.host.turns
@@ -302,6 +302,12 @@ class HostService:
         """Return `HostActivity` as plain fields. With `key`, list only that actor's turns."""
         with self._lock:
             return activity_of(self.host, self._runner.package, key, self._own_limits.stall).plain()
+
+    def _awaited_by(self, work: Turn | Attempt) -> list[ActorName]:
+        context = self._runner.running.get(work) if isinstance(work, Turn) else work.context
+        if context is not None:
+            return list(context._awaited_actors())  # noqa: SLF001 - internal API
+        return [] if isinstance(work, Turn) else targets_of(work)
 
     def _running_steps(self) -> list[Attempt]:
         with self._lock:

@@ -17,10 +17,11 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Final
 
 from paxos_ray import real_time
-from paxos_ray.durable.data.protocol import ActorName, Awaited
+from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
@@ -32,7 +33,6 @@ from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop
 from paxos_ray.durable.workflows.journal import CANCEL, ERROR, NEXT_ATTEMPT, TIMER, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
-from paxos_ray.retry import Deadline
 
 CALL_HOLD_S: Final = 5.0
 """The limit on the total time an actor's failed calls are held, since clients are waiting."""
@@ -50,15 +50,14 @@ _MESSAGES: Final = TurnKind.MESSAGE, TurnKind.START_BY_MESSAGE
 @dataclass(slots=True)
 class _HeldStep:
     entry: Entry
-    notice_delay: Deadline
-    brief_hold: Deadline
+    failed_at: float
     is_logged: bool = False
 
 
 @dataclass(slots=True)
 class _HeldMessage:
     outcome: Outcome
-    brief_hold: Deadline
+    failed_at: float
 
 
 def describe(group: str, work: Attempt | Turn) -> str:
@@ -72,8 +71,8 @@ def describe(group: str, work: Attempt | Turn) -> str:
 class StopGuard:
     """Applies the shutdown state `stop` to one host of `group`.
 
-    The methods acquire the host's `lock` themselves. `waits_for` takes an actor's key and returns
-    what its method or run is waiting for.
+    The methods acquire the host's `lock` themselves. `targets_of` returns the actors that a turn or
+    an attempt is waiting for.
     """
 
     def __init__(
@@ -82,7 +81,7 @@ class StopGuard:
         group: str,
         host: Host,
         lock: AbstractContextManager[Any],
-        waits_for: Callable[[str], Awaited],
+        targets_of: Callable[[Turn | Attempt], list[ActorName]],
     ) -> None:
         self.stop = stop
         self.released: dict[Turn, Outcome] = {}
@@ -90,7 +89,7 @@ class StopGuard:
         self._group = group
         self._host = host
         self._lock = lock
-        self._waits_for = waits_for
+        self._targets_of = targets_of
         self._turns = host.turns
         self._steps = host.turns.runs.steps
         self._held_steps: dict[Attempt, _HeldStep] = {}
@@ -115,9 +114,7 @@ class StopGuard:
             self.stop.log_held(describe(self._group, attempt), entry.error)
         with self._lock:
             self._steps.suspend(attempt)
-            self._held_steps[attempt] = _HeldStep(
-                entry, Deadline(NOTICE_DELAY_S), Deadline(program_stop.BRIEF_HOLD_S), is_stopping
-            )
+            self._held_steps[attempt] = _HeldStep(entry, real_time.monotonic(), is_stopping)
         return True
 
     def hold_turn(self, turn: Turn, outcome: Outcome) -> Outcome:
@@ -140,7 +137,7 @@ class StopGuard:
             return outcome._replace(retry=True)
         with self._lock:
             held = outcome._replace(cause=outcome.cause or turn.cause)
-            self._held_messages[turn] = _HeldMessage(held, Deadline(program_stop.BRIEF_HOLD_S))
+            self._held_messages[turn] = _HeldMessage(held, real_time.monotonic())
         return outcome._replace(is_held=True)
 
     def _hold_call(self, turn: Turn) -> None:
@@ -177,16 +174,17 @@ class StopGuard:
     def tick(self) -> None:
         """Bring the host in line with the shutdown state."""
         is_stopping = self.stop.holds_failures
-        awaited = self.stop.awaited_by_program() if is_stopping else ()
+        awaited = self.stop.awaited_by_program() if is_stopping else {}
         with self._lock:
             self._steps.defers_timeouts = is_stopping
             if self.stop.is_draining != self._steps.is_draining:
                 self._set_draining(self.stop.is_draining)
-            self._steps.awaited_by_program = set(filter(None, map(self._actor, awaited)))
+            holds_s = {actor: awaited[name] for name in awaited if (actor := self._actor(name))}
+            self._steps.awaited_by_program = set(holds_s)
             for actor in self._steps.awaited_by_program:
                 self._host.awaited.hurry(actor, 1)
-            self._release_steps(is_stopping)  # first, since they precede the deferred timers
-            self._release_messages(is_stopping)
+            self._release_steps(is_stopping, holds_s)  # they precede the deferred timers
+            self._release_messages(is_stopping, holds_s)
             self._release_runs(is_stopping)
             if not is_stopping:
                 self._calls_held_since.clear()
@@ -222,7 +220,17 @@ class StopGuard:
 
     def awaited_by(self, name: ActorName) -> list[ActorName]:
         """Return the actors that the named actor is waiting for, if it is in this host."""
-        return list(self._waits_for(name.key).targets) if name.group == self._group else []
+        with self._lock:
+            actor = self._actor(name)
+            if actor is None:
+                return []
+            if actor.run is not None and actor.run.is_blocked and actor.waits_for is None:
+                # It waits for `max_runs`, so any other run may make space for it.
+                slots = self._host.slots.values()
+                others = (other for slot in slots for other in slot.actors.values() if other.run)
+                return [ActorName(self._group, other.key) for other in others]
+            work = [actor.turn] if actor.run is None else list(actor.run.attempts)
+        return [target for each in work if each is not None for target in self._targets_of(each)]
 
     def _actor(self, name: ActorName) -> Actor | None:
         slot = self._host.slots.get(slot_of(name.key)) if name.group == self._group else None
@@ -270,13 +278,27 @@ class StopGuard:
         actors = (actor for slot in slots for actor in slot.actors.values() if actor.run)
         self._steps.finished_in_drain = dict.fromkeys(actors, 0)
 
-    def _release_steps(self, is_stopping: bool) -> None:
+    def _release_steps(self, is_stopping: bool, holds_s: dict[Actor, float]) -> None:
         for attempt, held in list(self._held_steps.items()):
-            is_needed = attempt.actor in self._steps.awaited_by_program and held.brief_hold.expired
-            if attempt.is_over or is_needed or (held.notice_delay.expired and not is_stopping):
+            entry = self._entry_to_report(attempt, held, is_stopping, holds_s.get(attempt.actor))
+            if entry is not None:
                 del self._held_steps[attempt]
                 if not attempt.is_left:
-                    self._steps.report(attempt, held.entry)
+                    self._steps.report(attempt, entry)
+
+    def _entry_to_report(
+        self, attempt: Attempt, held: _HeldStep, is_stopping: bool, hold_s: float | None
+    ) -> Entry | None:
+        """Return None to keep holding a failure. `hold_s` is set if the program waits for it."""
+        if attempt.is_over:
+            return held.entry
+        if not is_stopping:
+            return held.entry if real_time.monotonic() - held.failed_at >= NOTICE_DELAY_S else None
+        if hold_s is None:
+            return None
+        if attempt.is_detached:  # its own thread has already held it
+            return held.entry
+        return self.stop.awaited_entry(held.entry, attempt.began, held.failed_at, hold_s)
 
     def _release_runs(self, is_stopping: bool) -> None:
         runs = self._turns.runs
@@ -304,9 +326,9 @@ class StopGuard:
             return True
         return attempt.is_detached and name_of(attempt) in self.stop.held_detached
 
-    def _release_messages(self, is_stopping: bool) -> None:
+    def _release_messages(self, is_stopping: bool, holds_s: dict[Actor, float]) -> None:
         for turn, held in list(self._held_messages.items()):
-            is_needed = turn.actor in self._steps.awaited_by_program and held.brief_hold.expired
+            is_needed = real_time.monotonic() - held.failed_at >= holds_s.get(turn.actor, inf)
             if turn.actor.turn is turn or (is_stopping and not is_needed):
                 continue
             del self._held_messages[turn]

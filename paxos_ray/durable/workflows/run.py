@@ -724,7 +724,11 @@ class RunFollower:
 
     def __next__(self) -> RunOutput:
         if not self._rows:
-            self._add(result_of(self._next_page()))
+            page = self._next_page()
+            try:
+                self._add(result_of(page))
+            finally:
+                page.cancel()  # after Ctrl-C
         if not self._rows:
             raise StopIteration
         return self._take()

@@ -22,6 +22,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
+from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import continue_trace
@@ -31,7 +32,6 @@ from paxos_ray.durable.code.installed_code import recorded_code
 from paxos_ray.durable.data.deployment_fields import source_of
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.steps.permits import START_S
-from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.detached.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.detached.process_waits import report_waits
 from paxos_ray.durable.runtime.loaded_run import check_guard
@@ -58,7 +58,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
 from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
-from paxos_ray.retry import Deadline, spawn
+from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import PaxosError
 
 
@@ -97,6 +97,7 @@ class AttemptProcess:
         self._job = job
         self._end = end
         self._poll_s = poll_s
+        self._began = real_time.monotonic()
         self._loop = shared_loop()
         self._has_news = asyncio.Event()
         self._has_ended = threading.Event()
@@ -236,11 +237,9 @@ class AttemptProcess:
         from paxos_ray.durable.runtime.stop_guard import describe
 
         actor = ActorName(self._job.group, self._job.name.key)
-        brief_hold = Deadline(program_stop.BRIEF_HOLD_S)
+        failed_at = real_time.monotonic()
 
         def must_hold() -> bool:
-            if brief_hold.expired and actor in stop.awaited_by_program():
-                return False
             return stop.holds_failures and not (self._attempt.is_over or self._client.closed)
 
         if entry.kind == ERROR and not must_hold():
@@ -248,8 +247,13 @@ class AttemptProcess:
         if must_hold():
             stop.log_held(describe(self._job.group, self._attempt), entry.error)
             stop.held_detached.add(self._job.name)
-            while must_hold():  # noqa: ASYNC110 - a signal handler sets the flag
-                await asyncio.sleep(self._poll_s)
+            while must_hold():
+                hold_s = stop.awaited_by_program().get(actor)
+                if hold_s is not None:
+                    if awaited := stop.awaited_entry(entry, self._began, failed_at, hold_s):
+                        entry = awaited
+                        break
+                await asyncio.sleep(self._poll_s)  # a signal handler sets the flag
             stop.held_detached.discard(self._job.name)
         self._reports.entries.append(entry)
         self._has_news.set()

@@ -15,7 +15,6 @@ from math import inf
 from typing import Any, Final, NamedTuple, cast
 
 from paxos_ray import real_time
-from paxos_ray.client import program_waits
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
@@ -36,7 +35,7 @@ from paxos_ray.durable.workflows.client.request_names import (
     queue_name,
     signal_name,
 )
-from paxos_ray.durable.workflows.client.run_waits import note_program_wait, submit_wait
+from paxos_ray.durable.workflows.client.run_waits import submit_wait
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.machines.actors.calls import Change, Query, Store, change_of, query_of, wire_name
 from paxos_ray.machines.actors.schema.request_rows import (
@@ -187,8 +186,6 @@ class Asking:
         query = query_of(group, Store.request_reply, actor, id, key)
         reply = submit_wait(client, self._run, reply_to_request(client, self._run, key))
         try:
-            if program_waits.is_recording:
-                note_program_wait(client, self._run, reply)
             if (step := calling_step()) is not None:
                 step_waits[reply] = StepWait(step, query, reply_topic(key))
             is_done = Response[None]()

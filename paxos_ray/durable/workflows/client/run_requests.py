@@ -23,6 +23,7 @@ from functools import partial
 from sys import maxsize
 from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 
+from paxos_ray.client import program_waits
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.repeats import warn_of_repeat
@@ -127,6 +128,9 @@ class RunRequests:
 
     async def status(self, timeout_s: Duration) -> RunStatus:
         """See `Run.status`. This can deliver an error to a parent (rule "delivered errors")."""
+        if program_waits.is_stopping:
+            island = self._client.island
+            program_waits.note_poll(program_waits.Target(island, self._name.group, self._name.key))
         status = await self._read_status(timeout_s)
         reported = None
         # A handler may retry the run before the store is told, so read the status again.

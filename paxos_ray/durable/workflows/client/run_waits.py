@@ -12,7 +12,6 @@ the awaited run and detect runs that wait for each other.
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Coroutine
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -144,8 +143,6 @@ class EndWait:
         is_for_step = self._owner is not None or is_in_step()
         waiting = reply_of(client, self._name, is_for_step, step, self._is_new)
         reply = submit_wait(client, self._name, waiting)
-        if program_waits.is_recording:
-            note_program_wait(client, self._name, reply)
         as_call.when_done(reply.cancel)
         reply.add_done_callback(lambda _: as_call.set_result(None))
         return reply
@@ -195,17 +192,7 @@ def next_output(
     `limit_s` seconds.
     """
     refuse_nested_call(client.island)
-    page = submit_wait(client, name, _next_page(client, name, handle, offset, limit_s))
-    # A server's followers start a new wait for each page, even while the server is about to drop
-    # them.
-    if program_waits.is_recording and not threading.main_thread().is_alive():
-        note_program_wait(client, name, page)
-    return page
-
-
-def note_program_wait(client: Client, name: RunName, future: Future[Any]) -> None:
-    """Tell a stopping embedded island that the program is waiting for this run."""
-    program_waits.note_run(future, program_waits.RunWait(client.island, name.group, name.key))
+    return submit_wait(client, name, _next_page(client, name, handle, offset, limit_s))
 
 
 async def _next_page(
@@ -253,8 +240,10 @@ async def _is_done_within(future: Future[Any], limit_s: float) -> bool:
 
 
 def submit_wait(client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) -> Future[T]:
-    """Schedule a wait on the shared loop and report it to the calling context."""
+    """Schedule a wait on the shared loop and report it to the calling context or program."""
     future = asyncio.run_coroutine_threadsafe(waiting, shared_loop())
+    if program_waits.is_recording:
+        program_waits.note_run(future, program_waits.Target(client.island, name.group, name.key))
     context = current_context.get()
     if isinstance(context, CallingContext):
         actor = ActorName(name.group, name.key)
