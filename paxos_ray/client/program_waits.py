@@ -10,13 +10,10 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray import real_time
 from paxos_ray.machines.context import current_context
-
-if TYPE_CHECKING:
-    from paxos_ray.client.response import Response
 
 _POLL_EXPIRY_S: Final = 2.0
 _SERVER_THREAD: Final = "AnyIO worker thread"  # a daemon thread that runs a `def` endpoint
@@ -52,7 +49,7 @@ class ProgramTask(NamedTuple):
 class ResponseWait(NamedTuple):
     """A wait for a call."""
 
-    response: Response[Any]
+    response: Any  # a `Response`, whose module imports this one
     task: ProgramTask
 
 
@@ -81,7 +78,7 @@ def set_stopping(is_set: bool, /) -> None:
     _polled_until.clear()
 
 
-def note_response(response: Response[Any], wake: object) -> None:
+def note_response(response: object, wake: object) -> None:
     """Record that the caller is waiting for a response. It must remove `wake` from `responses`."""
     if (task := _current_task()) is not None:
         responses[wake] = ResponseWait(response, task)

@@ -122,7 +122,7 @@ def _on_signal(number: int) -> None:
     is_reload = number == signal.SIGHUP and callable(signal.getsignal(number))
     if not is_reload:
         for island in _started_islands():
-            island.shutdown.state.signaled_at = real_time.monotonic()
+            island.shutdown.state.signal_times.append(real_time.monotonic())
     _note_stopping(is_likely=not is_reload)
 
 

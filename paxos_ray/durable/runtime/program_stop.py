@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
@@ -73,8 +72,8 @@ class ProgramStop(Generic[Guard]):
         self.awaited_by_program = awaited_by_program
         self.restart_ms = 0.0
         """While draining, the time by which the island is expected to be running again."""
-        self.signaled_at = -inf
-        """When the program last received a signal that asks it to stop."""
+        self.signal_times: list[float] = []
+        """When the program received the signals that ask it to stop."""
         self.holds_failures = False
         self.is_draining = False
         """Whether new steps and messages start only if running work waits for them."""
@@ -95,6 +94,7 @@ class ProgramStop(Generic[Guard]):
         """Let the hosts record the held failures and start new work again."""
         self.is_draining = False
         self.holds_failures = self.is_certain
+        self.signal_times.clear()
         self._logged = 0
 
     def awaited_entry(
@@ -111,9 +111,14 @@ class ProgramStop(Generic[Guard]):
             return None
         if failure.kind != ERROR:
             return failure
-        if began < self.signaled_at:
+        if self._overlaps_signal(began, failed_at):
             return Entry(FAILED_ATTEMPT, failure.name, error=failure.error, is_restart=True)
         return failure if held_s >= hold_s else None
+
+    def _overlaps_signal(self, began: float, failed_at: float) -> bool:
+        times = self.signal_times.copy()
+        # An error can arrive just before the first signal does. See `NOTICE_DELAY_S`.
+        return any(began < at <= max(failed_at, times[0]) for at in times)
 
     def log_held(self, work: str, error: str) -> None:
         """Log the held failure of the step, message or call that `work` describes."""
