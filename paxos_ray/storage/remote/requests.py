@@ -149,8 +149,23 @@ def resolve(url: str) -> tuple[Any, str]:
     """Return the filesystem of this URL and the path within it. May connect to the server."""
     from fsspec.core import url_to_fs
 
-    filesystem, path = url_to_fs(url)
+    filesystem, path = url_to_fs(url, **_options_by_scheme(url))
     return filesystem, str(path)
+
+
+def _options_by_scheme(url: str) -> dict[str, Any]:
+    """Return the options for each link of a URL such as `simplecache::sftp://host/file`."""
+    from fsspec.core import get_filesystem_class
+
+    options = {}
+    for link in url.split("::"):
+        scheme = link.partition("://")[0]
+        # Other packages can take over these schemes, and have other options.
+        if scheme in ("sftp", "ssh") and get_filesystem_class(scheme).__name__ == "SFTPFileSystem":
+            from paxos_ray.storage.remote.host_keys import checking_options
+
+            options[scheme] = checking_options(link)
+    return options
 
 
 def _import_filesystem(url: str) -> None:
