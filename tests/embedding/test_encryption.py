@@ -214,8 +214,6 @@ def test_a_rotation_uploads_the_large_values_before_the_state(embed, tmp_path, m
 
 @pytest.mark.slow
 def test_the_example_of_the_guide(tmp_path):
-    (tmp_path / "shop.pub").write_text(f"{KEY.public}\n")
-    (tmp_path / "shop.key").write_text(f"# public key: {KEY.public}\n{KEY.private}\n")
-    (program,) = programs("docs/encryption.md")
+    program = "\n".join(programs("docs/encryption.md"))
     command = [sys.executable, "-W", "error", "-c", program]
     assert not_printed(program, subprocess.check_output(command, cwd=tmp_path, text=True)) == []

@@ -13,14 +13,25 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from paxos_ray.storage.backups.key_text import (
+    PRIVATE_PREFIX,
+    decode_key_file,
+    key_lines,
+    looks_like_path,
+    looks_like_public_key,
+    private_keys_in,
+    unsupported_key_in,
+)
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import InvalidArgument, StorageError
 
 KeySources: TypeAlias = PathName | Sequence[PathName]
 """A private key or the path of a key file, or several of them."""
 
-_PRIVATE_PREFIX = "AGE-SECRET-KEY-"
 _MAX_KEY_FILE_BYTES = 1 << 20
+
+_PUBLIC_KEY_ADVICE = "pass an age public key such as 'age1…', which `age-keygen -y KEY_FILE` prints"
+_PATH_MISTAKE = "a path instead of a key: pass the file's text"
 
 
 class KeyNeeded(StorageError):
@@ -41,19 +52,28 @@ def parse_recipients(encrypt_to: object) -> tuple[str, ...]:
     if encrypt_to is None:
         return ()
     keys: Sequence[Any] = encrypt_to if isinstance(encrypt_to, list | tuple) else [encrypt_to]
-    advice = "pass an age public key such as 'age1…', which `age-keygen -y KEY_FILE` prints"
+    if any(isinstance(key, os.PathLike) for key in keys):
+        raise InvalidArgument(f"encrypt_to contains {_PATH_MISTAKE}")
     if not keys or not all(isinstance(key, str) for key in keys):
-        raise InvalidArgument(f"encrypt_to must be a string or a non-empty list of them: {advice}")
-    if any(_PRIVATE_PREFIX in key.upper() for key in keys):
-        raise InvalidArgument(f"encrypt_to contains a private key: {advice}")
-    if not all(map(_key_lines, keys)):
-        raise InvalidArgument(f"encrypt_to contains a string without a key: {advice}")
-    lines = [line for text in keys for line in _key_lines(text)]
+        raise InvalidArgument(
+            f"encrypt_to must be a string or a non-empty list of them: {_PUBLIC_KEY_ADVICE}"
+        )
+    return tuple(sorted({recipient for text in keys for recipient in _recipients_in(text)}))
+
+
+def _recipients_in(text: str) -> list[str]:
+    """Skips no unusable key, because its owner would find out only when a restore fails."""
+    if PRIVATE_PREFIX in text.upper():
+        raise InvalidArgument(f"encrypt_to contains a private key: {_PUBLIC_KEY_ADVICE}")
+    if not (lines := key_lines(text)):
+        raise InvalidArgument(f"encrypt_to contains a string without a key: {_PUBLIC_KEY_ADVICE}")
     pyrage = load_pyrage()
     try:
-        return tuple(sorted({str(pyrage.x25519.Recipient.from_str(line)) for line in lines}))
+        return [str(pyrage.x25519.Recipient.from_str(line)) for line in lines]
     except (pyrage.RecipientError, UnicodeError):
-        raise InvalidArgument(f"encrypt_to contains an invalid key: {advice}") from None
+        invalid = f"an invalid or mistyped key: {_PUBLIC_KEY_ADVICE}"
+        mistake = unsupported_key_in(text) or (_PATH_MISTAKE if looks_like_path(text) else invalid)
+        raise InvalidArgument(f"encrypt_to contains {mistake}") from None
 
 
 def new_naming_key() -> str:
@@ -108,7 +128,7 @@ class PrivateKeys:
                     "decrypt_with must be an age private key, the path of a key file, or a list "
                     "of them"
                 )
-            if _PRIVATE_PREFIX in text.upper() and not os.path.exists(text):
+            if PRIVATE_PREFIX in text.upper() and not os.path.exists(text):
                 self._given += _parse_identities(text, label)
             else:
                 self._paths[label] = os.path.expanduser(text)
@@ -152,33 +172,40 @@ NO_KEYS = PrivateKeys()
 
 def _read_key_file(path: str, label: str) -> list[Any]:
     try:
-        with Path(path).open(encoding="utf-8-sig", errors="replace") as file:
-            text = file.read(_MAX_KEY_FILE_BYTES)
+        with Path(path).open("rb") as file:
+            content = file.read(_MAX_KEY_FILE_BYTES)
     except OSError as error:
+        if mistake := _wrong_key_in(path):
+            raise KeyNeeded(label, f"it contains {mistake}") from None
         raise KeyNeeded(
             label,
-            f"the key file cannot be read ({error.strerror}): pass the path of a file from "
-            f"age-keygen, or a private key, which starts with {_PRIVATE_PREFIX}",
+            f"the key file cannot be read ({error.strerror}): pass the path of a key file, or a "
+            f"private key, which starts with {PRIVATE_PREFIX}. A passphrase cannot be used",
         ) from None
-    return _parse_identities(text, f"the key file {path}")
+    return _parse_identities(decode_key_file(content), f"the key file {path}")
 
 
-def _key_lines(text: str) -> list[str]:
-    """Return a key file's lines without comments, blanks or a byte order mark."""
-    lines = map(str.strip, text.removeprefix("\ufeff").splitlines())
-    return [line for line in lines if line and not line.startswith("#")]
+def _wrong_key_in(text: str) -> str | None:
+    """Describe what the text contains instead of an X25519 private key, if it is another key."""
+    if looks_like_public_key(text):
+        return f"a public key: pass the private key, which starts with {PRIVATE_PREFIX}"
+    return unsupported_key_in(text)
 
 
 def _parse_identities(text: str, source: str) -> list[Any]:
     pyrage = load_pyrage()
-    lines = _key_lines(text)
     try:
-        identities = [pyrage.x25519.Identity.from_str(line) for line in lines]
-    except (pyrage.IdentityError, UnicodeError):
-        identities = []
-    if not identities:
+        identities = [pyrage.x25519.Identity.from_str(key) for key in private_keys_in(text)]
+    except pyrage.IdentityError:
         raise InvalidArgument(
-            f"{source} must contain age private keys ({_PRIVATE_PREFIX}1…), one per line, as "
-            "age-keygen writes them"
-        )
-    return identities
+            f"{source} contains a truncated or mistyped private key: copy it again"
+        ) from None
+    if identities:
+        return identities
+    if mistake := _wrong_key_in(text):
+        raise InvalidArgument(f"{source} contains {mistake}")
+    if looks_like_path(text):
+        raise InvalidArgument(f"{source} contains a path instead of a key: pass that path itself")
+    raise InvalidArgument(
+        f"{source} must contain age private keys ({PRIVATE_PREFIX}1…), one per line"
+    )
