@@ -221,6 +221,16 @@ def names_in(url: str) -> list[str]:
         return _on_server(url, list_names)
 
 
+def folder_names_in(url: str) -> list[str]:
+    """Return `names_in(url)` without those that are known to be files. Raises `StorageError`."""
+    if "://" not in url:
+        return [name for name in names_in(url) if not os.path.isfile(os.path.join(url, name))]
+    from paxos_ray.storage.remote.files import list_folder_names
+
+    with _as_storage_error(url):
+        return _on_server(url, list_folder_names)
+
+
 def reject_folder(url: str) -> None:
     """Raise `StorageError` if `url`, which holds no archive, is a directory.
 

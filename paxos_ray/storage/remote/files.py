@@ -32,6 +32,7 @@ _RENAMING_SERVERS = {"sftp", "webdav", "ftp", "smb", "hdfs", "file"}
 
 _PART_BYTES = 16 << 20
 _MAX_PARTS = 10_000  # S3's limit for one object
+_AZURE_BLOCKS = 4  # as many bytes as one part
 _BLOCK_BYTES = 1 << 18
 
 _DRAFT_NAME = re.compile(r"\.paxos-ray-(\d+)-[0-9a-f]{32}")
@@ -52,10 +53,27 @@ def list_names(request: Request) -> list[str]:
         if request.protocols & _RENAMING_SERVERS:
             if request.call("info", request.path)["type"] == "file":
                 return []
-        paths = [str(path).strip("/") for path in request.call("ls", request.path, detail=False)]
+        paths = request.call("ls", request.path, detail=False)
     except FileNotFoundError:
         return []
-    return sorted({posixpath.basename(path) for path in paths if path != request.path.strip("/")})
+    return _names_of(request, paths)
+
+
+def list_folder_names(request: Request) -> list[str]:
+    """List a directory, without its files if it is in an object store."""
+    if not is_object_store(request):  # other servers may report a directory as a file
+        return list_names(request)
+    request.filesystem.invalidate_cache()
+    try:
+        listed = request.call("ls", request.path, detail=True)
+    except FileNotFoundError:
+        return []
+    return _names_of(request, [info["name"] for info in listed if info["type"] != "file"])
+
+
+def _names_of(request: Request, paths: Sequence[object]) -> list[str]:
+    others = {str(path).strip("/") for path in paths} - {request.path.strip("/")}
+    return sorted(set(map(posixpath.basename, others)))
 
 
 def check_parent(request: Request) -> None:
@@ -68,16 +86,43 @@ def check_parent(request: Request) -> None:
         kind, parent = "directory", posixpath.dirname(request.path.rstrip("/"))
     request.filesystem.invalidate_cache()
     try:
-        if "s3" in request.protocols:  # the credentials may be limited to this prefix
-            parent, prefix, _ = request.filesystem.split_path(request.path.rstrip("/") + "/")
-            options = {"Prefix": prefix, "Delimiter": "/", **request.filesystem.req_kw}
-            request.call("call_s3", "list_objects_v2", Bucket=parent, MaxKeys=1, **options)
+        if is_object_store(request):
+            _check_bucket(request, parent)
         else:
             request.call("info", parent)
     except FileNotFoundError:
         raise StorageError(
             request.url, f"the {kind} {parent!r} does not exist. Check its name, or create it"
         ) from None
+
+
+def _check_bucket(request: Request, bucket: str) -> None:
+    """Raise `FileNotFoundError` if the bucket is missing.
+
+    The credentials may be limited to objects, or to this prefix, so this lists the prefix. A plain
+    `ls` would raise the same error for an empty prefix.
+    """
+    prefix = (request.path.strip("/") + "/").partition("/")[2]
+    if "s3" in request.protocols:
+        bucket, prefix, _ = request.filesystem.split_path(request.path.rstrip("/") + "/")
+        options = {"Prefix": prefix, "Delimiter": "/", **request.filesystem.req_kw}
+        request.call("call_s3", "list_objects_v2", Bucket=bucket, MaxKeys=1, **options)
+    elif "gs" in request.protocols:
+        request.call("ls", bucket, prefix=prefix)
+    elif "abfs" in request.protocols:
+        request.run(_list_azure_prefix(request.filesystem, bucket, prefix), patience_s=0)
+    else:
+        request.call("info", bucket)
+
+
+async def _list_azure_prefix(filesystem: Any, container: str, prefix: str) -> None:
+    try:
+        async with filesystem.service_client.get_container_client(container) as client:
+            await anext(client.list_blobs(name_starts_with=prefix, results_per_page=1), None)
+    except Exception as error:
+        if getattr(error, "error_code", None) == "ContainerNotFound":
+            raise FileNotFoundError(container) from None
+        raise
 
 
 def read(request: Request, urls: Sequence[str]) -> list[bytes]:
@@ -240,10 +285,20 @@ def delete(request: Request, urls: Sequence[str]) -> None:
 
 
 def _memory_limits(request: Request, method: str, size: int = 0) -> dict[str, Any]:
-    """Return options that make s3fs buffer one small part, not ten 50 MiB parts."""
-    if "s3" not in request.protocols or not request.is_async:
+    """Return options that buffer a few small parts.
+
+    By default, s3fs buffers ten 50 MiB parts, and adlfs over a hundred 4 MiB blocks.
+    """
+    if not request.is_async:
         return {}
-    options = {"chunksize": max(_PART_BYTES, math.ceil(size / _MAX_PARTS)), "max_concurrency": 1}
+    if "s3" in request.protocols:
+        part_bytes = max(_PART_BYTES, math.ceil(size / _MAX_PARTS))
+        options = {"chunksize": part_bytes, "max_concurrency": 1}
+    elif "abfs" in request.protocols:
+        chosen = request.filesystem.storage_options.get("max_concurrency")
+        options = {"max_concurrency": chosen or _AZURE_BLOCKS}
+    else:
+        return {}
     supported = inspect.signature(getattr(request.filesystem, f"_{method}")).parameters
     return {name: value for name, value in options.items() if name in supported}
 
