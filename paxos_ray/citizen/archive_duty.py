@@ -68,8 +68,7 @@ def _create_writer(
     """Create the island's archive writer. Its files are signed like backups."""
 
     def check(file: Container) -> None:
-        if credentials.verify(LOG, file.proof) != file.text:
-            file.fail()
+        credentials.verify_pieces(LOG, file.signature, file.signed_parts())
 
     place = settings.launch, settings.archive_folder
     return ArchiveWriter(

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hmac
 import os
+from collections.abc import Iterable
 from functools import cached_property
 from hashlib import blake2b
 from typing import Any
@@ -34,6 +35,10 @@ _KEY_BYTES = 32
 _ADVICE = (
     f"pass secret= to launch, attach or recover, or set {SECRET_VARIABLE}; on the command line, "
     "`paxos-ray --secret-file FILE …`"
+)
+_MISMATCH = (
+    f"wrong secret, or the handle belongs to another island with this name: {_ADVICE}. Spaces and "
+    "line breaks count as part of a secret"
 )
 
 
@@ -111,13 +116,20 @@ class Credentials:
             raise SecretNeeded(f"this island has a secret: {_ADVICE}")
         body = memoryview(signed)[_HEAD_BYTES:]
         if not hmac.compare_digest(signed[1:_HEAD_BYTES], self._signature(purpose, (body,))):
-            raise WrongSecret(
-                f"wrong secret, or the handle belongs to another island with this name: {_ADVICE}"
-                ". Spaces and line breaks count as part of a secret"
-            )
+            raise WrongSecret(_MISMATCH)
         return body
 
-    def _signature(self, purpose: str, pieces: tuple[bytes | memoryview, ...]) -> bytes:
+    def verify_pieces(self, purpose: str, head: bytes, pieces: Iterable[bytes]) -> None:
+        """Verify a payload that may not fit in memory. `head` is what `sign` put before it.
+
+        Raises `SecretNeeded` or `WrongSecret`.
+        """
+        if self._key is None or not head.startswith(MARK):
+            self.verify(purpose, head)  # passes only if there is no secret and no signature
+        elif not hmac.compare_digest(head[1:], self._signature(purpose, pieces)):
+            raise WrongSecret(_MISMATCH)
+
+    def _signature(self, purpose: str, pieces: Iterable[bytes | memoryview]) -> bytes:
         keyed = self._keyed_hashes.get(purpose)
         if keyed is None:
             assert self._key is not None

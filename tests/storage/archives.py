@@ -20,7 +20,7 @@ def signed(_: str, text: bytes) -> bytes:
 
 
 def check(file: Container) -> None:
-    if file.proof != b"signed " + file.text:
+    if file.signature != b"signed ":
         file.fail()
 
 

@@ -162,7 +162,7 @@ def test_each_byte_of_a_backup(tmp_path: Path) -> None:
     for change in with_changed_bytes(path, [1, 64]):
         try:
             with BackupFile(path, "url") as file:
-                contents = file.backup, b"".join(file.content()), file.proof == file.text
+                contents = file.backup, b"".join(file.content()), not file.signature
         except StorageError:
             continue
         assert contents == (written, b"state", True), change

@@ -219,11 +219,9 @@ def _verify_and_unlock(
 
 
 def _check_signature(origin: Credentials, purpose: str, file: Container) -> None:
-    """Raise `NotAdmitted` or `StorageError` unless `origin` signed the file."""
-    signed = file.proof != file.text
-    if signed and not origin.secret:
+    """Raise `NotAdmitted` unless `origin` signed the file."""
+    if file.signature and not origin.secret:
         raise SecretNeeded("the island that was backed up has a secret: pass it")
-    if origin.secret and not signed:
+    if origin.secret and not file.signature:
         raise WrongSecret("the island that was backed up has no secret: pass none")
-    if origin.verify(purpose, file.proof) != file.text:
-        file.fail()
+    origin.verify_pieces(purpose, file.signature, file.signed_parts())

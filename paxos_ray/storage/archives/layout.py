@@ -23,8 +23,10 @@ overwrites another's file.
 
 from __future__ import annotations
 
+import json
 import re
 from base64 import b64decode
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -41,7 +43,7 @@ from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.machines.values.plain_pickle import loads
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.backups.container import Container, ContainerKind
-from paxos_ray.storage.locations import names_in, read_bytes
+from paxos_ray.storage.locations import folder_names_in, names_in, read_bytes
 from paxos_ray.storage.paths import is_url
 from paxos_ray.storage.rows import entry_of
 from paxos_ray.wire.codec import unseal
@@ -82,6 +84,7 @@ WRITER_ID_LENGTH = 8
 """The length of a writer's random ID, which follows the launch ID in file names."""
 
 _TIME_FORMAT = "%Y%m%dT%H%M%S%f"
+_FAILED_CALLS = re.compile(rb'("failed": ")[^"]+')
 _FOLDER_NAME = re.compile(r"(\d+)_([0-9a-z~-]+)_(.+)")
 _FILE_NAME = re.compile(
     rf"((\d+)-(\d+)-(\d+T\d+)-(\w+)-(\w+))\.({BEGIN}|{STATE}|{LOG}|{MARK}|(\d+)\.{PART})"
@@ -187,7 +190,7 @@ def file_at(
 
 def folders(url: str) -> list[ArchiveFolder]:
     """List the archive's directories, oldest first. Raises `StorageError`."""
-    names = [name for name in names_in(url) if name != ENCRYPTION_MARKER]
+    names = [name for name in folder_names_in(url) if not name.startswith(ENCRYPTION_MARKER)]
     matches = [match for name in names if (match := _FOLDER_NAME.fullmatch(name))]
     return [folder_at(url, int(m[1]), m[2].replace("~", "+"), unquote(m[3])) for m in matches]
 
@@ -250,12 +253,20 @@ class LogFile(Container):
 
     def __init__(self, content: bytes, url: str) -> None:
         super().__init__(BytesIO(content), url, PART_KIND._replace(format=FORMAT))
-        with self:
-            self._parts = list(super().stored_parts())
+        deque(self.stored_parts(), maxlen=0)  # finds damage, and needs no key
 
-    def stored_parts(self) -> Iterator[bytes]:
-        """Return the parts, which were verified without a key when the file was opened."""
-        return iter(self._parts)
+    def _read_description(self, limit: int) -> bytes:
+        """Skip an unframed file's failed calls, which can have any size."""
+        text = b""
+        for part in self.signed_parts():
+            text = _FAILED_CALLS.sub(rb"\1", text + part)
+            if len(text) > limit:
+                self.fail()
+        return text
+
+    def signed_parts(self) -> Iterator[bytes]:
+        """Yield the description again, with the failed calls."""
+        return self._stream(PART_KIND.about)
 
     def _describe(self) -> None:
         self.last = Position(*map(int, self.about["position"]))
@@ -268,13 +279,14 @@ class LogFile(Container):
     def entries(self) -> Iterator[tuple[Entry, FailedCalls | None]]:
         """Yield each entry in order with its failed calls, or None if those are unknown.
 
-        Raises `StorageError`.
+        Check the signature first. Raises `StorageError`.
         """
         content = unseal(b"".join(self.content()))
         if self.is_framed:
             rows, failed = content
         else:
-            rows, failed = content, b64decode(self.about.get("failed", ""))
+            rows = content
+            failed = b64decode(json.loads(b"".join(self.signed_parts())).get("failed", ""))
         failures = iter(loads(failed) if failed else ())
         for row in rows:
             entry = entry_of(row)

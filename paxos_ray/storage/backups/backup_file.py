@@ -139,7 +139,6 @@ class BackupFile(Container):
         """The island's cluster ID."""
         self.has_rows = self.about["has_rows"] if self.is_framed else self.about["format"] > 1
         """Whether the content begins with the parts of a state file."""
-        self.content_bytes = int(self.about["state_bytes"])
 
 
 keep_names(__name__)

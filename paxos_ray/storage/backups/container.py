@@ -6,21 +6,26 @@ a series of `frames`.
 The description includes the content's length and hash, so verifying the signature and reading all
 of the content proves that neither was changed. Frames are hashed as stored, so checking them needs
 no private key and the hash reveals nothing about the plaintext.
+
+A forged member can inflate to a thousand times its size, so each is either streamed or read up to a
+limit that no genuine file exceeds. The content ends at the length in the description.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple, NoReturn, Self
-from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
+from typing import IO, Any, BinaryIO, NamedTuple, NoReturn, Self
+from zipfile import ZIP_DEFLATED, ZIP_STORED, BadZipFile, ZipFile
 
 from paxos_ray.storage.backups.encryption import NO_KEYS, PrivateKeys
 from paxos_ray.storage.backups.frames import (
+    FRAME_BYTES,
     FRAMED_FORMAT,
     FrameWriter,
     Framing,
@@ -33,7 +38,18 @@ _PROOF = "proof"
 _ZLIB_LEVEL = 1  # higher levels take several times as long to save a few percent
 _READ_BYTES = 4 << 20
 
-_DAMAGE = BadZipFile, zlib.error, EOFError, LookupError, OSError, RuntimeError, ValueError
+_MAX_SIGNATURE_BYTES = 1024
+
+_DESCRIPTION_BYTES = 1 << 20
+"""Enough for a description without its lists of large values and public keys."""
+
+_MAX_LIST_RATIO = 4
+"""How far those lists can be compressed: over a quarter of their bits are random."""
+
+_DAMAGE = (
+    *(BadZipFile, zlib.error, EOFError, LookupError),
+    *(OSError, OverflowError, RuntimeError, ValueError),
+)
 """Exceptions that `zipfile` raises for a damaged file.
 
 A flipped flag can even make it ask for a password.
@@ -147,14 +163,14 @@ class Container:
     def _open(self) -> None:
         kind = self._kind
         try:
-            self.text = self._file.read(kind.about)
-            """The description, as it was signed."""
-            self.proof = self._file.read(_PROOF)
-            """The signed description."""
-            self.about: dict[str, Any] = json.loads(self.text)
+            self._text = self._read_description(self._description_limit())
+            self.about: dict[str, Any] = json.loads(self._text)
             """The parsed description."""
             version = self.about["format"]
             if version <= kind.format:
+                self.signature = self._read_signature()
+                """What precedes the description in the proof. Empty without a secret."""
+                self.content_bytes = int(self.about[f"{kind.content}_bytes"])
                 self.is_framed: bool = version >= FRAMED_FORMAT
                 self._frame_count = int(self.about["frames"]) if self.is_framed else 0
                 self.recipients = tuple(map(str, self.about.get("recipients", ())))
@@ -170,6 +186,31 @@ class Container:
                 self._url,
                 f"{reason}{kind.format}: install the release that wrote it, or a later one",
             )
+
+    def _description_limit(self) -> int:
+        assert self._file.fp is not None
+        file_bytes = self._file.fp.seek(0, os.SEEK_END)
+        stored_bytes = min(self._file.getinfo(self._kind.about).compress_size, file_bytes)
+        return _DESCRIPTION_BYTES + _MAX_LIST_RATIO * stored_bytes
+
+    def _read_description(self, limit: int) -> bytes:
+        return self._read(self._kind.about, limit)
+
+    def signed_parts(self) -> Iterable[bytes]:
+        """Return the description as it was signed, in parts."""
+        return (self._text,)
+
+    def _read_signature(self) -> bytes:
+        """Return the start of the proof, and check that the rest is the description."""
+        about = self._kind.about
+        size = self._file.getinfo(_PROOF).file_size - self._file.getinfo(about).file_size
+        if not 0 <= size <= _MAX_SIGNATURE_BYTES:
+            self.fail()
+        with self._open_member(_PROOF) as proof:
+            signature = proof.read(size)
+            if any(proof.read(len(part)) != part for part in self.signed_parts()) or proof.read(1):
+                self.fail()
+        return signature
 
     def _describe(self) -> None:
         """Parse the description in a subclass. Conversion errors are treated as damage."""
@@ -192,11 +233,15 @@ class Container:
         match the description.
         """
         self._keys.require(self.recipients, self._url)
+        size = 0
         for part in self.stored_parts():
             try:
                 plaintext = self._keys.decrypt(part) if self.recipients else part
                 content = decompress(plaintext) if self.is_framed else plaintext
             except _DAMAGE:
+                self.fail()
+            size += len(content)
+            if size > self.content_bytes:
                 self.fail()
             yield content
 
@@ -213,13 +258,30 @@ class Container:
             self.fail()
 
     def _read_members(self) -> Iterator[bytes]:
-        if self.is_framed:
-            for number in range(self._frame_count):
-                yield self._file.read(frame_name(self._kind.content, number, bool(self.recipients)))
+        if not self.is_framed:
+            yield from self._stream(self._kind.content, self.content_bytes)
             return
-        with self._file.open(self._kind.content) as content:
-            while part := content.read(_READ_BYTES):
+        limit = 2 * (FRAME_BYTES + len(self._text))  # age adds a header for each public key
+        for number in range(self._frame_count):
+            yield self._read(frame_name(self._kind.content, number, bool(self.recipients)), limit)
+
+    def _read(self, name: str, limit: int) -> bytes:
+        return b"".join(self._stream(name, limit))
+
+    def _stream(self, name: str, limit: int | None = None) -> Iterator[bytes]:
+        """Yield a member in parts, unless it has more than `limit` bytes."""
+        # `zipfile` never returns more than this size, but only `read(n)` inflates no more.
+        if limit is not None and self._file.getinfo(name).file_size > limit:
+            self.fail()
+        with self._open_member(name) as member:
+            while part := member.read(_READ_BYTES):
                 yield part
+
+    def _open_member(self, name: str) -> IO[bytes]:
+        # With other methods, `zipfile` inflates without a limit.
+        if self._file.getinfo(name).compress_type not in (ZIP_STORED, ZIP_DEFLATED):
+            self.fail()
+        return self._file.open(name)
 
     def fail(self) -> NoReturn:
         """Raise a `StorageError` saying that the file is damaged."""

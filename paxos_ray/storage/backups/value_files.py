@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from hashlib import blake2b
 from io import BytesIO
 from pathlib import Path
 
@@ -22,6 +23,9 @@ from paxos_ray.wire.large_values import Content, digest_of
 KIND = ContainerKind("large value", "value.json", "value", FRAMED_FORMAT)
 
 KEY_SUFFIX = ".key"
+
+MAX_KEY_BYTES = blake2b.MAX_KEY_SIZE
+"""The maximum length of a naming key."""
 
 FILE_NAME = re.compile(r"([0-9a-f]{12}-)?[0-9a-f]{40}|[0-9a-f]{12}\.key")
 """Matches the names of values and naming keys."""
@@ -60,7 +64,8 @@ def write_naming_key(folder: str, encryption: Encryption) -> None:
 def read_naming_key(url: str, keys: PrivateKeys) -> Encryption:
     """Read a file that `write_naming_key` wrote. Raises `StorageError`, including `KeyNeeded`."""
     (content,) = read_bytes([url])
-    return Encryption((), _decrypt(BytesIO(content), url, keys).decode(errors="replace"))
+    naming_key = _decrypt(BytesIO(content), url, keys, MAX_KEY_BYTES)
+    return Encryption((), naming_key.decode(errors="ignore"))
 
 
 def read_value(folder: str, name: str, content: Content, keys: PrivateKeys) -> bytes | None:
@@ -71,16 +76,18 @@ def read_value(folder: str, name: str, content: Content, keys: PrivateKeys) -> b
     else:
         with reading(url) as path:
             try:
-                value = _decrypt(path, url, keys)
+                value = _decrypt(path, url, keys, content.size)
             except StorageError:
                 return None
     return value if digest_of([value]) == content.id else None
 
 
-def _decrypt(source: Path | BytesIO, url: str, keys: PrivateKeys) -> bytes:
+def _decrypt(source: Path | BytesIO, url: str, keys: PrivateKeys, limit: int) -> bytes:
     plaintext = BytesIO()
     with Container(source, url, KIND) as file:
         file.unlock(keys)
+        if file.content_bytes > limit:  # its description is not signed
+            file.fail()
         plaintext.writelines(file.content())
     return plaintext.getvalue()
 

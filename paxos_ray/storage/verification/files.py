@@ -124,18 +124,17 @@ class FileChecker:
             )
 
     def _check_signature(self, file: Container, url: str, purpose: str) -> None:
-        if not file.proof.endswith(file.text):
-            file.fail()
         credentials = credentials_of(str(file.about.get("island")), self._secret)
-        is_signed = file.proof != file.text
+        is_signed = bool(file.signature)
         if not credentials.secret:
             if is_signed:
                 self.notes.add("Signatures were not checked, because no secret was given.")
             return
         if not is_signed:
             raise StorageError(url, "it is not signed. If the island has no secret, pass none")
+        origin = credentials.under(str(file.about.get("republic")))
         try:
-            credentials.under(str(file.about.get("republic"))).verify(purpose, file.proof)
+            origin.verify_pieces(purpose, file.signature, file.signed_parts())
         except NotAdmitted as error:
             self._signature_error = error
             raise StorageError(url, "its signature does not match the secret") from None
@@ -150,6 +149,8 @@ class FileChecker:
                 is_intact = digest_of(self._counted(parts)) == name
         else:
             with Container(path, folder + name, value_files.KIND) as file:
+                if name.endswith(KEY_SUFFIX) and file.content_bytes > value_files.MAX_KEY_BYTES:
+                    file.fail()
                 digest = digest_of(self._parts(file))
             is_intact = encryption is None or encryption.value_name(digest) == name
         if not is_intact:
