@@ -16,7 +16,8 @@ from paxos_ray.island.archives.history import (
 )
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.values.checks import flag
-from paxos_ray.storage.archives.writer import folder_to_continue
+from paxos_ray.storage.archives.layout import folders
+from paxos_ray.storage.archives.writer import folder_to_continue, last_launch_in
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.paths import is_same
@@ -71,6 +72,7 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     options = None if plan is None else latest_options(plan)
     if options is not None:
         _warn_of_changes(options[0], settings)
+        _warn_of_missing_launch(options[0], settings)
     last_launch = "" if options is None else options[0].launch
     number = launch_number(last_launch) + 1
     launch = f"{number:0{LAUNCH_NUMBER_DIGITS}}{uuid.uuid4().hex[:8]}"
@@ -105,6 +107,26 @@ def _warn_of_changes(last: Settings, settings: Settings) -> None:
         )
     if last.encrypt_to:
         warn_if_unencrypted(settings, "had encrypt_to at its last start")
+
+
+def _warn_of_missing_launch(last: Settings, settings: Settings) -> None:
+    """Log a warning if the last start's archive has the same location but is not the same one."""
+    url = settings.archive
+    if url is None or last.archive is None or not is_same(last.archive, url):
+        return
+    launches = (last_launch_in(folder) for folder in reversed(folders(url)))
+    archived = next((launch for launch in launches if launch is not None), None)
+    if archived is None or archived < last.launch:
+        log.warning(
+            "island %r archived to %r at its last start, but %s. If the archive is on another "
+            "disk, check that it is mounted now and was mounted then. Otherwise, a separate "
+            "archive grows under the mount point. The island continues in this location",
+            settings.island,
+            redact_url(url),
+            "that location is now empty"
+            if archived is None
+            else "nothing from that start is there",
+        )
 
 
 def warn_if_unencrypted(settings: Settings, reason: str) -> None:

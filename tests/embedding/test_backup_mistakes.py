@@ -12,6 +12,7 @@ import pytest
 import paxos_ray
 from paxos_ray import InvalidArgument, StorageError, ValuesMissing, verify
 from paxos_ray.cli import main
+from paxos_ray.storage.archives.layout import ENCRYPTION_MARKER
 from paxos_ray.storage.backups.encryption import parse_recipients
 from paxos_ray.storage.locations import write_bytes
 from tests.released.framed import BACKUPS
@@ -36,6 +37,51 @@ def test_a_changed_archive_is_reported(server, archive, caplog):
     assert "last start" not in caplog.text
     server(archive=f"{archive}\r", create=False)
     assert f"'{archive}'" in caplog.text and f"'{archive}\\r'" in caplog.text
+
+
+@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
+@pytest.mark.parametrize("auto_restore", [False, True])
+def test_an_unmounted_archive_is_reported(server, archive, tmp_path, caplog, auto_restore):
+    def warns(**options):
+        caplog.clear()
+        server(**{"auto_restore": auto_restore} | options).shutdown()
+        return "is mounted" in caplog.text
+
+    disk = tmp_path / "disk"
+    hidden = tmp_path / "hidden"
+    assert not warns()
+    assert not warns()
+    archive.rename(disk)
+    assert warns()
+    assert str(archive) in caplog.text
+    assert not warns()
+
+    archive.rename(hidden)
+    disk.rename(archive)
+    assert warns(), "the writes of two starts are hidden under the mount point"
+    assert not warns()
+    assert not warns(archive=None, auto_restore=False)
+    assert not warns()
+
+    archive.rename(disk)
+    hidden.rename(archive)
+    assert warns(), "the mount point is no longer empty"
+
+
+@pytest.mark.parametrize("is_url", [False, True])
+@pytest.mark.parametrize(
+    "stray", [f"{ENCRYPTION_MARKER} (copy)", f"{ENCRYPTION_MARKER}.bak", "2026_01_notes.txt"]
+)
+def test_a_stray_file_in_an_archive_is_ignored(server, archive, tmp_path, stray, is_url):
+    url = f"memory://{tmp_path.name}/archive" if is_url else archive
+    server = partial(server, archive=url, encrypt_to=KEY.public, decrypt_with=KEY.private)
+    island = server()
+    island.counter("sold").increment(5)
+    island.shutdown()
+    write_bytes(f"{url}/{stray}", b"This archive is encrypted.\n")
+    assert verify(url).is_intact
+    server().shutdown()
+    assert server(storage=tmp_path / "new", create=False).counter("sold").value() == 5
 
 
 def test_auto_restore_reports_the_moment(server, archive, tmp_path, caplog):
