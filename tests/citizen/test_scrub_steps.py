@@ -8,6 +8,7 @@ from paxos_ray.machines.stored.file_rows import Checked
 from paxos_ray.storage.page_source import PageRequest
 from paxos_ray.storage.scrub_record import ScrubRecord, write_record
 from paxos_ray.storage.state_copy import CopyPosition
+from tests.durable.erased_files import skip_delays
 from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
@@ -95,3 +96,26 @@ def test_pages_of_an_old_state_file_are_not_sent(voter):
     write_record(voter.persistence.disk.file.path, ScrubRecord(is_state_file_old=True))
     restarted = voter.restart_from(voter.copy_files())
     assert restarted.state.state_file.read_pages(PageRequest()) is None
+
+
+def test_a_scrub_restarts_after_a_snapshot_is_installed(voter, monkeypatch):
+    """The donor may not have scrubbed the state that it sent."""
+    skip_delays(monkeypatch.setattr)
+    voter.convert()
+    write_record(voter.persistence.disk.file.path, ScrubRecord(erased=voter.replica.applied))
+    voter = voter.restart_from(voter.copy_files())
+    citizen = voter.endpoints.citizen
+    voter.open_session()
+
+    def await_scrub():
+        until(lambda: voter.turn() and not citizen.scrubber.is_pending)
+
+    await_scrub()
+    leftover = voter.state.state_file.draft.path
+    leftover.write_bytes(KEY)
+    with voter.state.lock, monkeypatch.context() as patch:
+        patch.setattr(type(voter.replica), "discard", lambda _: None)  # it is also the new state
+        citizen._adopt(voter.state.applied_log)
+        assert citizen.scrubber.is_pending
+    await_scrub()
+    assert not leftover.exists()
