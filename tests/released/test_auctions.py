@@ -96,7 +96,8 @@ def test_the_island_resumes_from_its_encrypted_archive(stored: Path) -> None:
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 def test_the_island_resumes_on_ray(stored: Path, cluster: str) -> None:
     # The files are signed for this name, so the test cannot use a random one.
-    island = paxos_ray.launch("shop", 1, storage=stored / "state", secret=SECRET)
+    options: dict[str, Any] = {"archive": stored / "archive", "encrypt_to": public_key()}
+    island = paxos_ray.launch("shop", 1, storage=stored / "state", secret=SECRET, **options)
     try:
         finish_auction(island)
         check_schedule(island)
