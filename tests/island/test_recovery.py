@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +31,7 @@ from paxos_ray.island import recovery
 from paxos_ray.island.recovery import _kill_relays, marker
 from paxos_ray.simulation import records, replay
 from paxos_ray.transport.ray_calls import names
-from paxos_ray.wire.settings import CITIZEN
+from paxos_ray.wire.settings import CITIZEN, Settings
 from paxos_ray.wire.signing import NO_SECRET
 from tests.island.load import kill
 from tests.island.majority_loss import await_lost, citizens, kill_but
@@ -41,6 +43,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 def await_names(name: str, gone: str) -> None:
     until(lambda: CITIZEN + gone not in names(name))
+
+
+@pytest.fixture
+def keeps_silent_citizens(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a suspended citizen, which an island would remove and kill within a few seconds."""
+    settings = partial(Settings, timeout_ms=30_000)
+    monkeypatch.setattr(sys.modules["paxos_ray.island.launch"], "Settings", settings)
 
 
 @pytest.mark.usefixtures("patient_events")
@@ -98,6 +107,7 @@ def test_an_island_is_recovered_from_a_single_survivor(name: str, tmp_path: Path
     assert [each.difference for each in replayed] == [None] * len(replayed)
 
 
+@pytest.mark.usefixtures("keeps_silent_citizens")
 def test_a_client_is_told_if_a_recovery_has_lost_its_calls(name: str) -> None:
     """Only dead citizens have the client's last acknowledged calls. Its next call comes after
     those, and must not be applied without them."""
@@ -130,6 +140,7 @@ def test_a_client_is_told_if_a_recovery_has_lost_its_calls(name: str) -> None:
     assert counter.increment.remote(1).result(SOON_S) == kept + 1
 
 
+@pytest.mark.usefixtures("keeps_silent_citizens")
 def test_the_most_advanced_survivor_is_the_heir(name: str) -> None:
     island = launch(name, 5)
     counter = island.counter("count")
