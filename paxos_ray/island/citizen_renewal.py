@@ -90,7 +90,7 @@ def replace_citizens(
         if progress.government is not None and progress.government.citizens.keys().isdisjoint(ids):
             return progress
         # Resend on every poll, because a restarted coordinator forgets the request.
-        control.ask("renew", with_grace(deadline), ids)
+        control.ask("renew", with_grace(deadline), (*ids, start.target.version))
         return replace(progress, shaped=False)
 
     task = f"renewal of island {island!r}"
@@ -123,7 +123,14 @@ def stop_replacing(
     # A restart is the only way to make every release forget a renewal.
     restart_coordinator(control, deadline, meanwhile)
     task = f"stopping the renewal of island {control.client.island!r}"
-    government = control.await_target(task, target, timeout_s, False, deadline=deadline)
+
+    def poll(news: int) -> Progress:
+        progress = control.progress(with_grace(deadline), news)
+        if left_to_renew(progress):
+            raise Superseded(f"{task}: another client has since started another renewal")
+        return progress
+
+    government = control.await_target(task, target, timeout_s, False, poll, deadline)
     kept = counted(sum(id in government.citizens for id in remaining), "replica")
     text = f"The renewal was stopped, with {kept} left to replace."
     tell_coordinator(control, event_now("renewal", "info", text))
@@ -148,7 +155,7 @@ def _check_newcomers(
     earlier = outdated_newcomers(start.underway)
     for id, node in outdated_newcomers(progress.underway).items():
         if id not in earlier:
-            with suppress(TimedOut):  # the cause matters more
+            with suppress(TimedOut, Superseded):  # the cause matters more
                 stop_replacing(control, _STOP_TIMEOUT_S, Deadline(_STOP_TIMEOUT_S), kill_newcomers)
             why = old_package_text(island, node, _read_level(control, deadline))
             raise UpgradeNeeded(f"the renewal was abandoned, because {why}")

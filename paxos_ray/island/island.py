@@ -372,7 +372,7 @@ class Island(IslandActors):
 
         Raises:
             TimedOut: The island did not respond or return to its size in time.
-            Superseded: Another target size was set in the meantime.
+            Superseded: Another target size was set, or another renewal started, in the meantime.
             IslandShutDown: The island has been shut down.
             InvalidArgument: `timeout_s` is invalid.
         """

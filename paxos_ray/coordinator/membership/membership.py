@@ -11,7 +11,7 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from paxos_ray.citizen.recovery import precedes
@@ -125,16 +125,20 @@ class Membership:
         router.on_introduced(member, introduction)
         return introduction
 
-    def renew(self, ids: Iterable[str]) -> None:
+    def renew(self, request: Sequence[str | int]) -> None:
         """Replace these citizens one at a time, with the leader last.
 
         Each leaves after its replacement has joined. The caller repeats this call while it waits.
         If a replacement's release was too old, abandons the renewal and raises `UpgradeNeeded`.
+
+        `request` holds their IDs. See `Coordinator.renew` for the number that may follow them.
         """
+        if any(isinstance(item, int) and item < self.target.version for item in request):
+            return
         if (failure := self._renewal_failure) is not None:
             self._abandon_renewal()
             raise UpgradeNeeded(f"the renewal was abandoned, because {failure.why}")
-        ids = [*self._to_renew, *ids]
+        ids = [*self._to_renew, *(item for item in request if isinstance(item, str))]
         government = self._router.government
         if government is not None:  # forget those that have left
             ids = [id for id in ids if id in government.citizens]

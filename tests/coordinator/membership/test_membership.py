@@ -220,8 +220,28 @@ def test_a_renewal_to_a_release_below_the_level_is_abandoned(
         assert membership.is_calm
         alarmed = replace(report(), old_package=membership.joining.old_package)
         assert health_of("island", alarmed)[0] == "degraded"
+        assert "restore a backup" in alarmed.old_package
+        (line,) = membership.describe()
+        assert "10.0.0.9" in line
+        for text in (line, *(event.text for event in router.events.known.events)):
+            assert "restore a backup" not in text, "the status would repeat the alarm"
         membership.renew("abc")
         assert membership.left_to_renew() == [*"cba"], "the node may have been fixed"
+        router.close()
+
+    asyncio.run(run())
+
+
+def test_a_late_request_does_not_restart_a_stopped_renewal() -> None:
+    async def run() -> None:
+        router = Router("island", Settings())
+        membership = three_citizens(router)
+        began_at = membership.target.version
+        membership.target = membership.target.next(3)  # this stops a renewal
+        membership.renew((*"abc", began_at))
+        assert membership.left_to_renew() == []
+        membership.renew((*"abc", membership.target.version))
+        assert membership.left_to_renew() == [*"cba"]
         router.close()
 
     asyncio.run(run())
