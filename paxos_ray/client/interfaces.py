@@ -317,6 +317,12 @@ class Link(Protocol):
         The returned call has `RemoteCall.wait`. The deputy answers it if the coordinator is lost.
         """
 
+    async def ask_deputy(self, method: str, *arguments: Any, limit_s: float) -> Any:
+        """Have the deputy answer a read-only call that the coordinator has not answered.
+
+        Returns None unless it is acting for the coordinator and responds within `limit_s` seconds.
+        """
+
     def fail_over(self, silent_s: float, lost: bool) -> bool:
         """Decide whether to fail over to another relay.
 

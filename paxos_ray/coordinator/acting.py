@@ -71,6 +71,8 @@ class ActingCoordinator:
             return await self._survey(*query.arguments)
         if query.method == "read":
             return await self._relay.read(*query.arguments)
+        if query.method == "holders":
+            return await self._relay.holders(*query.arguments)
         raise requests.unknown_request_error(f"AskDeputy for {query.method}")
 
     async def _poll(self) -> None:

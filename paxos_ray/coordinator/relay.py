@@ -16,6 +16,7 @@ from paxos_ray.coordinator.membership.nodes import relay_options
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.core.position import Position
 from paxos_ray.machines import encode_open
 from paxos_ray.retry import spawn
 from paxos_ray.serving.applied_log import end_process
@@ -34,6 +35,9 @@ INTRODUCTION_WAIT_S = 0.25
 RETRY_DELAY_S = 1.0
 
 _MARKER_POLL_INTERVAL_S = 0.05
+
+MAX_READER_LAG_S = 0.5
+"""How long a log stream waits for its current citizen when others have newer entries."""
 
 LEAVE_TIMEOUT_S = 5.0
 """How long a relay that was told to leave waits to be restarted before exiting on its own."""
@@ -70,6 +74,29 @@ class Relay:
         """
         answer: bytes = await self.router.ask(messages.READ, queries)
         return answer
+
+    async def holders(
+        self, since: Position, reader_of: str | None, limit_s: float
+    ) -> tuple[str, ...]:
+        """Return the IDs of the citizens with entries after `since`, with the leader last.
+
+        Waits up to `limit_s` seconds for such entries, then returns an empty tuple.
+
+        `reader_of` is the citizen that the caller reads from. If only other citizens have the
+        entries, waits at most `MAX_READER_LAG_S` longer for it to catch up.
+        """
+        await self.ready.wait()
+        loop = asyncio.get_running_loop()
+        end, router = loop.time() + limit_s, self.router
+        wait_until = end
+        while True:
+            seen, now = router.log_grew.count, loop.time()
+            holders = router.holders(since)
+            if holders:
+                wait_until = min(wait_until, now + MAX_READER_LAG_S)
+            if reader_of in holders or now >= wait_until or (holders and reader_of is None):
+                return holders
+            await router.log_grew.wait(seen, wait_until - now)
 
     def leave(self) -> None:
         """Redirect clients to the other relay because this process is about to be restarted.

@@ -149,6 +149,10 @@ class LocalLink(Link):
         return self.coordinator.request(query)
 
     @override
+    async def ask_deputy(self, method: str, *arguments: Any, limit_s: float) -> None:
+        return None
+
+    @override
     def fail_over(self, silent_s: float, lost: bool) -> bool:
         return False
 

@@ -38,7 +38,7 @@ from paxos_ray.transport.lookup import (
     successor,
 )
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.queries import Query
+from paxos_ray.transport.queries import Query, answer_of_deputy
 from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
 from paxos_ray.transport.ray_internals import NO_ACTOR, is_serializing_value
 from paxos_ray.transport.relay_lines import RelayLines
@@ -53,7 +53,7 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.messages import ReplicaRoster, roster_of
 from paxos_ray.wire.reports import Progress
-from paxos_ray.wire.requests import Request
+from paxos_ray.wire.requests import AskDeputy, Request
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR
 from paxos_ray.wire.signing import Credentials
 
@@ -112,6 +112,11 @@ class RayLink(RayConnection):
     def query(self, query: str | Request[Any], *arguments: Any) -> Query:
         """See `Link.query`."""
         return Query(self.failover, query, *arguments)
+
+    async def ask_deputy(self, method: str, *arguments: Any, limit_s: float) -> Any:
+        """See `Link.ask_deputy`."""
+        query = AskDeputy(method=method, arguments=arguments)
+        return await answer_of_deputy(self.failover, query, limit_s)
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:
         """See `Link.fail_over`. Also checks the line if calls are pending."""

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
+
+from ray.exceptions import RayError
 
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.failover import Failover
-from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded
+from paxos_ray.transport.rpc import translate_error
+from paxos_ray.wire.errors import NotAdmitted, PaxosError, UpgradeNeeded
 from paxos_ray.wire.requests import REQUEST, AskDeputy, Request
 
 ASK_DEPUTY_AFTER_S = 0.75
@@ -78,3 +82,18 @@ class Query:
             pass  # only the coordinator's errors count
         self._deputy_call = None
         return answer
+
+
+async def answer_of_deputy(failover: Failover, query: AskDeputy, limit_s: float) -> Any:
+    """Ask only the deputy, from an event loop. See `Link.ask_deputy`."""
+    deputy = failover.deputy
+    if deputy is None:
+        failover.look_for_deputy()
+        return None
+    try:
+        async with asyncio.timeout(limit_s):
+            return await deputy.request(query)
+    except (RayError, PaxosError, TimeoutError) as error:  # only the coordinator's errors count
+        if isinstance(translate_error(error), ProcessEnded):
+            failover.on_deputy_ended(deputy)
+        return None

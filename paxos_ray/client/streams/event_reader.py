@@ -273,6 +273,9 @@ class EventReader:
     async def _check_progress(self, id: str, upto: Position) -> None:
         """Check whether a citizen with no recent events or entries is cut off from the leader."""
         holders = await self._ask_coordinator("holders", upto, id, 0.0)
+        if holders is None:
+            link = self._client.link
+            holders = await link.ask_deputy("holders", upto, id, 0.0, limit_s=_ANSWER_TIMEOUT_S)
         if holders and id not in holders:
             self._avoid(id)
 

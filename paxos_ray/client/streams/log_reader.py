@@ -2,7 +2,8 @@
 
 Entries come directly from a citizen, preferably not the leader, and never pass through the
 coordinator. Once the reader has caught up, the coordinator reports which citizens have new entries
-as soon as there are any. If the coordinator is unavailable, the reader polls the citizens instead.
+as soon as there are any. While the coordinator is lost, its deputy does that. If neither is
+available, the reader polls the citizens instead.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ class LogReader:
         self._citizens = CitizenDirectory(link)
         self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
         self._asked_holders = False  # whether the coordinator was asked since the last entry
+        self._asks_deputy = False  # from a failed call until the deputy has no answer
         self._started = False  # whether the first read has shown that the next entries exist
         self._fetching: Future[None] | None = None
 
@@ -159,14 +161,8 @@ class LogReader:
     async def _choose_citizen(self, wait_s: float) -> None:
         """Wait until a citizen has new entries and choose it, preferring the current one."""
         self._asked_holders = True
-        cursor, coordinator = self.cursor, self._link.coordinator
-        arguments, limit_s = (cursor.reached, cursor.citizen, wait_s), wait_s + LONG_POLL_S
-        holders: tuple[str, ...]
-        try:
-            holders = await result_of(coordinator, "holders", *arguments, limit_s=limit_s)
-        except Exception as error:  # noqa: BLE001 - `_raise_or_back_off` decides
-            await self._raise_or_back_off(error)
-            holders = await self._citizens.ids()
+        cursor = self.cursor
+        holders = await self._await_holders(wait_s)
         if cursor.citizen is not None and cursor.citizen in holders:
             return
         cursor.citizen = None
@@ -179,6 +175,24 @@ class LogReader:
             await self._back_off()
         else:
             self._link.check()  # an in-process island still responds after it has stopped
+
+    async def _await_holders(self, wait_s: float) -> tuple[str, ...]:
+        """Return the citizens with new entries, or all citizens if no relay can tell."""
+        link = self._link
+        query = ("holders", self.cursor.reached, self.cursor.citizen, wait_s)
+        limit_s = wait_s + LONG_POLL_S
+        holders: tuple[str, ...] | None = None
+        if self._asks_deputy:
+            holders = await link.ask_deputy(*query, limit_s=limit_s)
+            self._asks_deputy = holders is not None
+        if holders is None:
+            try:
+                holders = await result_of(link.coordinator, *query, limit_s=limit_s)
+            except Exception as error:  # noqa: BLE001 - `_raise_or_back_off` decides
+                await self._raise_or_back_off(error)
+                self._asks_deputy = True
+                holders = await self._citizens.ids()
+        return holders
 
     def _drop(self, id: str) -> None:
         self._citizens.drop(id)

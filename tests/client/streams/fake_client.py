@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.core import Position
@@ -56,6 +57,7 @@ class Client:
             coordinator=coordinator,
             citizens=lambda: tuple(citizens),
             citizen=citizens.get,
+            ask_deputy=AsyncMock(return_value=None),
         )
         self.link.known.set()
         self.successor = successor

@@ -173,6 +173,22 @@ def test_a_reader_returns_to_its_first_choice(
     assert answered[0] != first_choice
 
 
+def test_the_deputy_reveals_a_citizen_that_is_cut_off() -> None:
+    def lost(*_: Any) -> None:
+        raise OSError("the coordinator is lost")
+
+    current = Citizen()
+    current.news.set()
+    seats = {"majority": ("b", "a"), "parliament": ("b", "a"), "constituents": ()}
+    progress = SimpleNamespace(government=SimpleNamespace(position=BEGAN, **seats))
+    client = Client(coordinator(holders=lost, progress=lambda: progress), a=Citizen(), b=current)
+    client.link.ask_deputy.return_value = ("b",)
+    buffer, notified = watched(client)
+    assert notified.wait(SOON_S)
+    client.link.ask_deputy.assert_awaited()
+    buffer.close()
+
+
 def test_events_that_all_citizens_have_trimmed_are_gone() -> None:
     buffer, notified = watched(
         Client(coordinator(), a=Process(watch=trimmed), b=Process(watch=trimmed))

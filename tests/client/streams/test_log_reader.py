@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 import ray
@@ -12,12 +13,13 @@ from ray.exceptions import RpcError
 
 from paxos_ray import EntryGone, Position, RayNotInitialised
 from paxos_ray.client.streams import cursor
-from paxos_ray.client.streams.log_reader import LogReader
+from paxos_ray.client.streams.log_reader import LONG_POLL_S, LogReader
 from paxos_ray.machines.replica.event_buffer import AVAILABLE, GONE
 from paxos_ray.transport import citizens
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.messages import Record
+from paxos_ray.wire.requests import AskDeputy
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, namespace
 from paxos_ray.wire.signing import NO_SECRET
 from tests.client.streams.fake_client import Process
@@ -126,3 +128,18 @@ def test_without_ray_no_citizen_is_searched_for(
     monkeypatch.setattr(ray, "is_initialized", lambda: False)
     with pytest.raises(RayNotInitialised):
         world.read()
+
+
+def test_the_deputy_reports_new_entries_only_while_the_coordinator_is_lost(
+    connect: Callable[[World], World],
+) -> None:
+    world = connect(World(a=(2, 6)))
+    coordinator = world.coordinator.answers["holders"] = Mock(side_effect=[TimeoutError, ("a",)])
+    deputy = Mock(request=AsyncMock(side_effect=[("a",), ("a",), None]))
+    world.reader._link.failover.deputy = deputy  # type: ignore[attr-defined]
+    for coordinator_calls in (1, 1, 1, 2):
+        world.reader.cursor.citizen = None
+        assert world.read()
+        assert coordinator.call_count == coordinator_calls
+    asked = AskDeputy(method="holders", arguments=(at(1), None, LONG_POLL_S))
+    assert deputy.request.call_args_list == [call(asked)] * 3
