@@ -1,20 +1,28 @@
-"""Builds the parts of an island's status that the coordinator and an acting deputy both know."""
+"""Builds a relay's part of an island's status, for the coordinator or an acting deputy."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Awaitable
+from dataclasses import replace
+
+from ray.exceptions import RayError
 
 from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
+from paxos_ray.coordinator.membership.distance import PlacedDeputy
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import to_rows
-from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
-from paxos_ray.wire.requests import ReportStatus
+from paxos_ray.wire.reports import CitizenReport, DeputyReport, IslandReport, Progress
+from paxos_ray.wire.requests import ReportDeputy, ReportStatus
 from paxos_ray.wire.version import __version__
 
 EVENTS_IN_STATUS = 8
+
+_DEPUTY_GRACE_S = 0.2  # how long a survey waits for the deputy once the citizens have responded
 
 
 def progress_of(router: Router, membership: Membership, news: int) -> Progress:
@@ -71,3 +79,30 @@ async def report_of(
     call = member.citizen.request(ReportStatus(with_digest=digest))
     report: CitizenReport | None = await router.citizens.attempt(member, call, limit_s)
     return None if report is None else report.completed(member.introduction)
+
+
+async def with_deputy(
+    surveying: Awaitable[IslandReport], deputy: PlacedDeputy | None
+) -> IslandReport:
+    """Wait for a survey, and add the deputy's release if it responds about as quickly.
+
+    The release is never cached, because a renewal restarts the deputy just before it checks.
+    """
+    if deputy is None:
+        return await surveying
+    asking = asyncio.ensure_future(_ask_deputy(deputy))
+    try:
+        report = await surveying
+        await asyncio.wait([asking], timeout=_DEPUTY_GRACE_S)
+        if asking.done() and (answer := asking.result()) is not None:
+            return replace(report, deputy_node=deputy.node, deputy_release=answer.release)
+        return report
+    finally:
+        asking.cancel()
+
+
+async def _ask_deputy(deputy: PlacedDeputy) -> DeputyReport | None:
+    try:
+        return await deputy.peer.request(ReportDeputy())
+    except (RayError, PaxosError):
+        return None

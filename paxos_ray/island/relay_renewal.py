@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import ray
 
-from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, PING_TIMEOUT_S, RETRY_DELAY_S, Control
 from paxos_ray.island.progress import summary
 from paxos_ray.retry import Deadline
@@ -16,7 +16,8 @@ from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.older_releases import is_older_relay
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, named
-from paxos_ray.wire.errors import TimedOut
+from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
+from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S
 
 _DRAIN_S = 0.2  # time for a coordinator's last messages to reach its clients
@@ -65,7 +66,9 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
         # Checked after the lookup, so the deputy is this island's even if another island takes
         # the name meanwhile.
         if holds_name(island, coordinator):
-            _restart(Peer(actor, coordinator.credentials))
+            deputy = Peer(actor, coordinator.credentials)
+            _restart(deputy)
+            _await_deputy(deputy)
             _await_voters(control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
 
 
@@ -91,6 +94,17 @@ def _await_successor(control: Control, old_pid: int, deadline: Deadline) -> None
     """Wait until another process is the coordinator. Raises `TimedOut`."""
     while control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
         time.sleep(RETRY_DELAY_S)
+
+
+def _await_deputy(deputy: Peer) -> None:
+    """Wait briefly for a restarted deputy, so that the renewal's outcome includes its release."""
+    deadline = Deadline(ATTEMPT_TIMEOUT_S)
+    while not deadline.expired:
+        time.sleep(_DRAIN_S)  # Ray kills the old process asynchronously
+        with contextlib.suppress(NoAnswer, ProcessLost):
+            with contextlib.suppress(ProcessEnded, UpgradeNeeded):  # it will never report
+                deputy.request(ReportDeputy()).get(PING_TIMEOUT_S)
+            return
 
 
 def _await_voters(control: Control, deadline: Deadline) -> None:

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from paxos_ray.island.status import IslandStatus
 
 _FIRST_REPORTING = (0, 17)
-"""The first release whose hosts report their release."""
+"""The first release whose hosts and deputies report their release."""
 
 
 class Process(NamedTuple):
@@ -21,16 +21,19 @@ class Process(NamedTuple):
 
 
 def processes_of(status: IslandStatus) -> list[Process]:
-    """Return the citizens, coordinator and hosts whose releases are known."""
+    """Return the citizens, relays and hosts whose releases are known."""
     addresses: dict[str | None, str] = {node.id: node.address for node in status.nodes}
     coordinator = status.coordinator
     found = [(each.id, each.release, each.node_id) for each in status.citizens]
     found.append(("the coordinator", coordinator.release, coordinator.node_id))
     hosts = [host for group in status.actors for host in group.hosts if host.activity is not None]
     releases = [*(release for _, release, _ in found), *(host.release for host in hosts)]
-    # Among processes that are all older, a host without a release is not known to differ.
+    # Among processes that are all older, one without a release is not known to differ.
     has_newer = any(release and _numbers(release) >= _FIRST_REPORTING for release in releases)
     unreported = "0.16 or earlier" if has_newer else None
+    if coordinator.deputy_node_id is not None:
+        release = coordinator.deputy_release or unreported
+        found.append(("the deputy", release, coordinator.deputy_node_id))
     found += [(f"host {host.id}", host.release or unreported, host.node_id) for host in hosts]
     return [
         Process(name, release, addresses.get(node_id, "a lost node"))

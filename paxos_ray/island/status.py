@@ -149,6 +149,8 @@ class CoordinatorStatus:
         weight: The memory used by client calls, in bytes.
         refused: The number of calls rejected since it started.
         release: Its paxos_ray version, or None if unknown.
+        deputy_node_id: The ID of its deputy's node, or None if the deputy did not respond.
+        deputy_release: The deputy's paxos_ray version, or None if unknown.
     """
 
     pid: int
@@ -157,6 +159,8 @@ class CoordinatorStatus:
     weight: int = 0
     refused: int = 0
     release: str | None = None
+    deputy_node_id: str | None = None
+    deputy_release: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -408,7 +412,14 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         order = (*government.parliament, *government.constituents)
         citizens = tuple(_citizen(government, id, answered.get(id)) for id in order)
     coordinator = CoordinatorStatus(
-        report.pid, report.node, report.calls, report.weight, report.refused, report.release
+        report.pid,
+        report.node,
+        report.calls,
+        report.weight,
+        report.refused,
+        report.release,
+        report.deputy_node,
+        report.deputy_release,
     )
     limits, directory = progress.settings.limits, progress.settings.storage
     archive = _archive(progress.settings.archive, citizens)

@@ -172,10 +172,12 @@ class DeputyReport(NamedTuple):
     Attributes:
         citizens: The IDs of the citizens that it knows and has called.
         line: Where it accepts lines.
+        release: Its paxos_ray version, or None before 0.17.
     """
 
     citizens: tuple[str, ...]
     line: LineAddress | None
+    release: str | None = None
 
 
 class CitizenReport(NamedTuple):
@@ -377,6 +379,8 @@ class IslandReport:
     distance: str = ""  # see `CoordinatorDistance.report`
     release: str | None = None  # the coordinator's paxos_ray version
     old_package: str = ""  # why a node's release was recently too old for a new citizen
+    deputy_node: str | None = None  # None unless the deputy has responded
+    deputy_release: str | None = None
 
     @property
     def level(self) -> int | None:

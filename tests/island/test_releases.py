@@ -83,6 +83,16 @@ def test_a_host_that_reports_no_release_differs_only_from_newer_processes(
     assert lines[:1] == ["paxos_ray 0.16 or earlier runs on 10.0.0.1 (host h1)"] * differs
 
 
+@pytest.mark.parametrize(
+    ("release", "shown"), [("0.17.0", None), ("0.18.0", "0.18.0"), (None, "0.16 or earlier")]
+)
+def test_a_deputy_on_another_release_is_named(release: str | None, shown: str | None) -> None:
+    new = new_report()
+    status = status_from_report("shop", replace(new, deputy_node=new.node, deputy_release=release))
+    lines = [line for line in page_lines(status) if "deputy" in line]
+    assert lines == [f"paxos_ray {shown} runs on 10.0.0.1 (the deputy)"] * bool(shown)
+
+
 def test_a_renewal_that_leaves_an_old_release_warns_instead_of_completing(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_list
 
-from paxos_ray import FewCitizens, NotEnoughCitizens, Superseded, launch
+from paxos_ray import FewCitizens, NotEnoughCitizens, Superseded, __version__, launch
 from paxos_ray.island.citizen_renewal import keep_current_level
 from paxos_ray.machines import FIRST, LEVEL
 from paxos_ray.retry import Deadline
@@ -38,6 +38,7 @@ def test_all_citizens_are_renewed_once_there_are_enough_and_nothing_is_lost(name
     assert not set(after.citizens) & set(before.citizens)
     assert counter.value(timeout_s=SOON_S) == 100
     assert island.status().coordinator.pid != pid, "the coordinator runs the new package, too"
+    until(lambda: island.status().coordinator.deputy_release == __version__)
     assert len({citizen.digest for citizen in island.settled(timeout_s=SOON_S).citizens}) == 1
 
 

@@ -62,6 +62,8 @@ class RelayPlacement:
         self._nodes = membership.nodes
         self._needs = Needs(router.settings.num_cpus, router.settings.label_selector)
         self._deputy: PlacedDeputy | None = None  # set while it is well placed and responding
+        self.last_deputy: PlacedDeputy | None = None
+        """The deputy that responded most recently."""
         self.distance = CoordinatorDistance(router, lambda: self._deputy)
         self._holds_cpus = True
         self._keep_deputy = Deadline(0)
@@ -92,6 +94,8 @@ class RelayPlacement:
         clients' addresses.
         """
         nodes = self._nodes
+        if node is not None:
+            self.last_deputy = PlacedDeputy(deputy, node)
         should_leave = node is not None and nodes.should_leave(
             node, self._needs, self._for_deputy()
         )
