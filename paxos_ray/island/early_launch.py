@@ -18,8 +18,7 @@ from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.deputy import appoint
 from paxos_ray.coordinator.membership import nodes, placement
 from paxos_ray.coordinator.membership.early_citizens import early_ids
-from paxos_ray.coordinator.membership.joining import FOUNDER
-from paxos_ray.coordinator.membership.membership import MAX_STARTING
+from paxos_ray.coordinator.membership.joining import FOUNDER, MAX_STARTING
 from paxos_ray.coordinator.relaying.members import Member, launch
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.wire.errors import IslandError, error_line

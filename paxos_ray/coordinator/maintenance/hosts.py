@@ -17,7 +17,6 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
-import ray
 from ray.exceptions import GetTimeoutError, RayError, RpcError
 
 from paxos_ray.coordinator.maintenance.host_environments import (
@@ -26,6 +25,8 @@ from paxos_ray.coordinator.maintenance.host_environments import (
     HostEnvironments,
 )
 from paxos_ray.coordinator.maintenance.host_events import HostEvents
+from paxos_ray.coordinator.maintenance.host_exits import HostExits
+from paxos_ray.coordinator.maintenance.host_moves import HostMoves, suitable_nodes
 from paxos_ray.coordinator.maintenance.host_placement import has_own_strategy, host_needs, scheduled
 from paxos_ray.coordinator.maintenance.host_probes import SILENT, HostProbes
 from paxos_ray.coordinator.maintenance.host_room import host_in_the_way
@@ -38,7 +39,7 @@ from paxos_ray.durable.calling.port import call_store_async
 from paxos_ray.durable.data.deployment_fields import source_of
 from paxos_ray.durable.runtime.step_processes import ProcessSweeper
 from paxos_ray.durable.status import ActorsStatus, status_of
-from paxos_ray.hosting.host_actor import LINGER_S, HostIntroduction
+from paxos_ray.hosting.host_actor import HostIntroduction
 from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines import OK, decode_replies
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
@@ -49,7 +50,6 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline, spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import HostPeer
-from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.node_probes import choose_responsive, raylet_address
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
@@ -111,11 +111,10 @@ class HostSupervisor:
         self.environments = HostEnvironments(router)
         self._versions: dict[str, int] = {}  # each group's version when its deployment was read
         self._needs: dict[str, placement.Needs] = {}  # for groups that the island places itself
-        self._tried_moves: dict[str, tuple[int, set[str]]] = {}  # each group's last attempt
+        self._moves = HostMoves(membership, self._ask)
+        self._exits = HostExits(router, self._ask)
         self._changed = asyncio.Event()
         self._tasks: dict[str, asyncio.Task[None]] = {}  # keyed by host ID
-        self._killing: dict[str, asyncio.Task[None]] = {}  # keyed by host ID
-        self._freeing: dict[str, asyncio.Task[None]] = {}
         self._homes: dict[str, tuple[str, str]] = {}  # each host's group and node
         self._joined: set[str] = set()
         self._groups: dict[str, ActorsStatus] = {}
@@ -157,12 +156,8 @@ class HostSupervisor:
 
     def close(self) -> None:
         """Stop watching the hosts, once `run` has been cancelled. They keep running."""
-        for task in (
-            *self._tasks.values(),
-            *self._freeing.values(),
-            self._dismissing,
-            self._sweeping,
-        ):
+        self._exits.close()
+        for task in (*self._tasks.values(), self._dismissing, self._sweeping):
             if task is not None:
                 task.cancel()
 
@@ -178,11 +173,11 @@ class HostSupervisor:
                 continue
             self._note_groups(groups)
             self._follow(groups)
-            self._follow_departed(groups)
+            self._exits.follow_departed(groups)
             if is_new_launch:
                 self._inherited, is_new_launch = set(self._joined), False
             if self._dismissing is None or self._dismissing.done():
-                self._dismissing = spawn(self._dismiss_misplaced(groups))
+                self._dismissing = spawn(self._moves.dismiss_misplaced(groups, self._needs))
             is_due = self._sweeper.is_due(groups, time.time_ns() // 1_000_000)
             if is_due and (self._sweeping is None or self._sweeping.done()):
                 self._sweeping = spawn(self._sweep(groups))
@@ -221,42 +216,6 @@ class HostSupervisor:
         await asyncio.sleep(SWEEP_INTERVAL_S)
         self.wake()  # nothing else polls once the last group is retired
 
-    async def _dismiss_misplaced(self, groups: dict[str, Summary]) -> None:
-        draining = {node.id for node in self._nodes.all if node.draining}
-        for name, group in groups.items():
-            with contextlib.suppress(Exception):  # the next poll tries again
-                ids = [host.id for host in hosts_in(group) if host.node in draining]
-                if not set(ids) <= set(group.get("dismissed", ())):
-                    await self._dismiss(name, ids)
-                elif not ids and name in self._needs and group["settled"]:
-                    await self._move_to_better_node(name, group)
-
-    async def _move_to_better_node(self, name: str, group: Summary) -> None:
-        """Dismiss a single host that has a better node, since that node may fit only one.
-
-        Ray may find that the host does not fit after all, for example when two GPUs are each half
-        free. A move that changed nothing is therefore not retried until other nodes have capacity.
-        """
-        nodes, needs, hosts = self._nodes, self._needs[name], hosts_in(group)
-        suitable = self._suitable_nodes()
-        bad = {
-            home for home in {h.node for h in hosts} if nodes.should_leave(home, needs, suitable)
-        }
-        misplaced = [host for host in hosts if host.node in bad]
-        if not misplaced:
-            self._tried_moves.pop(name, None)
-            return
-        move = len(misplaced), {node.id for node in suitable(nodes.targets(needs))}
-        if self._tried_moves.get(name) != move:
-            await self._dismiss(name, [misplaced[0].id])
-            self._tried_moves[name] = move
-
-    async def _dismiss(self, name: str, ids: list[str]) -> None:
-        await self._ask(change_of(name, Store.dismiss, ids))
-
-    def _suitable_nodes(self) -> placement.Suitable:
-        return partial(placement.for_host, citizens=self._membership.homes())
-
     def _follow(self, groups: dict[str, Summary]) -> None:
         """Keep one task running per host of these groups, and stop all other hosts."""
         had_joined = self._joined
@@ -275,38 +234,17 @@ class HostSupervisor:
             task.cancel()
             self._homes.pop(id, None)
             self.addresses.pop(id, None)
-            ending = (
-                self._flush_and_kill(id) if leaves_by_plan else asyncio.to_thread(self._kill, id)
-            )
-            self._killing[id] = spawn(ending)
+            self._exits.stop(id, flush=leaves_by_plan)
         for id, (name, host) in wanted.items():
             if id not in self._tasks or self._tasks[id].done():
                 self._tasks[id] = spawn(self._keep(name, id, host.version, bool(host.node)))
-
-    def _follow_departed(self, groups: dict[str, Summary]) -> None:
-        """Keep one task running per host that has left its group but still holds permits."""
-        self._killing = {id: task for id, task in self._killing.items() if not task.done()}
-        self._freeing = {id: task for id, task in self._freeing.items() if not task.done()}
-        for name, group in groups.items():
-            for id in group.get("departed", ()):
-                if id not in self._freeing:
-                    self._freeing[id] = spawn(self._free_permits(name, id))
-
-    async def _free_permits(self, name: str, id: str) -> None:
-        """Free a departed host's permits once its process has exited.
-
-        Its steps run as long as the process does. See the rule "permits outlast slots".
-        """
-        with contextlib.suppress(Exception):  # the next poll tries again
-            await (self._killing.get(id) or asyncio.to_thread(self._kill, id))
-            await self._ask(change_of(name, Store.free_permits, id))
 
     def _follow_versions(self, groups: dict[str, Summary]) -> None:
         """Read each new deployment for its host requirements and whether its starter is lost."""
         for name in [name for name in self._versions if name not in groups]:
             del self._versions[name]
             self._needs.pop(name, None)
-            self._tried_moves.pop(name, None)
+            self._moves.forget(name)
             self.environments.forget(name)
         for name, group in groups.items():
             if self._versions.get(name) != group["version"]:
@@ -493,26 +431,12 @@ class HostSupervisor:
         ignored = {id, *(host.id for host in self._groups[name].hosts if host.outdated)}
         homes = (home for host, home in self._homes.items() if host not in ignored)
         occupied = [node for group, node in homes if group == name]
-        node = self._nodes.choose(needs, self._suitable_nodes(), occupied, without)
+        node = self._nodes.choose(needs, suitable_nodes(self._membership), occupied, without)
         self._homes[id] = name, node or ""
         return node
 
     async def _read_deployment(self, name: str) -> dict[str, Any]:
         return await self._ask(query_of(name, Store.deployment, FIELDS))
-
-    async def _flush_and_kill(self, id: str) -> None:
-        with contextlib.suppress(Exception):  # it is gone or slow
-            actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
-            with contextlib.closing(HostPeer(actor, self._router.credentials)) as peer:
-                await asyncio.wait_for(peer.flush.remote(), LINGER_S)
-        await asyncio.to_thread(self._kill, id)
-
-    def _kill(self, id: str) -> None:
-        with contextlib.suppress(RayError, OSError, RuntimeError, ValueError):  # it exits by itself
-            actor = find_named(HOST + id, self._router.island)
-            if actor is not None:
-                ray.kill(actor)
-                await_exit([actor])
 
     async def _ask(self, call: StoreCall[T]) -> T:
         client = registry.connect(self._router.island, self._router.credentials)

@@ -11,29 +11,26 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from paxos_ray.citizen.recovery import precedes
-from paxos_ray.citizen.snapshots.sender import MAX_REQUESTS
-from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.disks import Disks
-from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining, Rejection
+from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, MAX_STARTING, Joining
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
-from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S, list_files, start_again
+from paxos_ray.coordinator.membership.renewal import Renewal
+from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S
+from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.quorum import missing_voters
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
-from paxos_ray.retry import Backoff, spawn
-from paxos_ray.storage.inventory import plan_restart
-from paxos_ray.transport.worker_process import was_restarted
+from paxos_ray.retry import spawn
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.events import counted, sentence
 from paxos_ray.wire.reports import Introduction, IslandReport
 from paxos_ray.wire.settings import TargetSize
@@ -42,14 +39,9 @@ log = logging.getLogger("paxos_ray")
 
 _CHECK_INTERVAL_S = 0.5
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
-_RENEWAL_CALLER_TIMEOUT_S = 10.0  # how long a failed renewal waits for its caller to ask
-MAX_STARTING = MAX_REQUESTS  # concurrent launches; Ray starts few at a time, and each can expire
 _MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, regardless of file size
-_LARGE_FILE_BYTES = 1 << 30  # the size at which a dead voter's file is worth searching for
 _LAUNCH_BURST = 4  # this many lost citizens are replaced immediately
 _LAUNCH_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
-_FIRST_SEARCH_DELAY_S = 0.5  # the initial backoff between searches for a stored island's files
-_MAX_SEARCH_DELAY_S = 5.0  # the maximum backoff; each search starts a task on every node
 
 
 class Membership:
@@ -59,8 +51,6 @@ class Membership:
         self.target = target
         self._router = router
         self._leaving: dict[str, str] = {}  # citizen ID -> why it is leaving
-        self._to_renew: dict[str, None] = {}  # the citizens to replace, one at a time
-        self._renewal_failure: Rejection | None = None  # until the renewal is abandoned
         self._failed: set[str] = set()  # citizens that returned but cannot install the state
         self._moving: str | None = None  # the citizen that leaves once its replacement joins
         self._alive: dict[str, str] = {}  # each live citizen's node
@@ -71,7 +61,8 @@ class Membership:
         clock = asyncio.get_running_loop().time
         self.nodes = Nodes(router.island, placement.Needs.of_citizen(router.settings), clock)
         self.joining = Joining(router, lambda: self.target, self.nodes)
-        self.joining.on_old_package = self._fail_renewal
+        self.renewal = Renewal(router, lambda: self.target, self._cancel_move)
+        self.joining.on_old_package = self.renewal.fail
         self._disks = Disks(router.settings.storage, clock)
         self._full_disks: list[str] = []  # the nodes that the last launch avoided for their disks
         self._no_room = ""  # why a missing citizen cannot be launched
@@ -81,9 +72,7 @@ class Membership:
         """Returns whether a live citizen may leave now, given whether others are leaving."""
         self._file_bytes = 0  # the size of the largest file in the last survey
         self._no_quorum_at = -math.inf  # when a majority was last missing
-        self._search_at = clock()  # when to search for files again, if too few citizens are left
-        self._searched: set[tuple[str, str]] = set()  # dead voters, and the nodes searched for them
-        self._search_backoff = Backoff(_FIRST_SEARCH_DELAY_S, _MAX_SEARCH_DELAY_S)
+        self._restarts = VoterRestarts(router, lambda: self.target, self.nodes)
 
     # -- the target ---------------------------------------------------------------------------
 
@@ -125,45 +114,6 @@ class Membership:
         router.on_introduced(member, introduction)
         return introduction
 
-    def renew(self, request: Sequence[str | int]) -> None:
-        """Replace these citizens one at a time, with the leader last.
-
-        Each leaves after its replacement has joined. The caller repeats this call while it waits.
-        If a replacement's release was too old, abandons the renewal and raises `UpgradeNeeded`.
-
-        `request` holds their IDs. See `Coordinator.renew` for the number that may follow them.
-        """
-        if any(isinstance(item, int) and item < self.target.version for item in request):
-            return
-        if (failure := self._renewal_failure) is not None:
-            self._abandon_renewal()
-            raise UpgradeNeeded(f"the renewal was abandoned, because {failure.why}")
-        ids = [*self._to_renew, *(item for item in request if isinstance(item, str))]
-        government = self._router.government
-        if government is not None:  # forget those that have left
-            ids = [id for id in ids if id in government.citizens]
-        if new := {*ids} - self._to_renew.keys():
-            text = (
-                f"A renewal replaces {counted(len(new), 'replica')}, one at a time, by processes "
-                "of the paxos_ray that is installed now."
-            )
-            self._router.events.record("renewal", "info", text)
-        self._to_renew = dict.fromkeys(ids)
-        self._router.changed.notify()
-
-    def _fail_renewal(self, rejection: Rejection) -> None:
-        """Mark a renewal as failed. It stays pending, or its caller would take it for complete."""
-        if self.left_to_renew() and self._renewal_failure is None:
-            self._renewal_failure = rejection
-
-    def _abandon_renewal(self) -> None:
-        self._to_renew = {}
-        self._moving = None
-        self._renewal_failure = None
-        text = "The renewal was abandoned, because a node's paxos_ray is too old for the island."
-        self._router.events.record("renewal", "warning", text)
-        self._router.changed.notify()
-
     @property
     def shaped(self) -> bool:
         """Whether the island is stable at its target size.
@@ -190,9 +140,9 @@ class Membership:
     def left_to_renew(self) -> list[str]:
         """Return the citizens still awaiting replacement, in the order that they will leave."""
         government = self._router.government
-        if government is None or not self._to_renew:
+        if government is None or not self.renewal.ids:
             return []
-        return [id for id in reversed(_seniority(government)) if id in self._to_renew]
+        return [id for id in reversed(_seniority(government)) if id in self.renewal.ids]
 
     def _is_complete(self) -> bool:
         government = self._router.government
@@ -244,7 +194,7 @@ class Membership:
         await asyncio.gather(*(self.introduce(member) for member in unknown))
         government = router.government
         if government is None:
-            await self._restart_voters(None)
+            await self._restarts.restart(None)
             if joining.founding:  # start the others now; they join once the founder leads
                 await self._launch(self.target.citizens - len(joining.pending))
             return
@@ -253,11 +203,10 @@ class Membership:
         missing = missing_voters(government, router.members)
         has_majority = 2 * len(missing) < len(government.parliament)
         if has_majority:
-            self._search_backoff.reset()
-            await self._restart_voters_with_large_files(government)
+            await self._restarts.restart_if_large(government, self._file_bytes)
         else:
             self._no_quorum_at = now
-            await self._restart_voters(government)
+            await self._restarts.restart(government)
         alive = [id for id in _seniority(government) if id in router.members]
         alive = [id for id in alive if id not in self._leaving and self._is_alive(id)]
         self._failed.intersection_update(government.citizens)
@@ -273,8 +222,7 @@ class Membership:
                 if is_lost and id not in government.acclimated:
                     self._leave(id, "is being removed")
         arriving = [id for id in joining.pending if id not in government.citizens]
-        if self._renewal_failure and self._renewal_failure.age_s > _RENEWAL_CALLER_TIMEOUT_S:
-            self._abandon_renewal()
+        self.renewal.abandon_if_unattended()
         self._move(alive)
         wanted = self.target.citizens + (self._moving is not None)
         if has_majority:  # otherwise no citizen can join
@@ -345,56 +293,6 @@ class Membership:
         await router.citizens.attempt(leader, leader.citizen.hand_over.remote(successor))
         router.schedule(leader, 0.0)
         return True
-
-    async def _restart_voters_with_large_files(self, government: Government) -> None:
-        """If the state is large, restart dead voters whose files survive, as after a reboot.
-
-        Each node is searched once per dead voter. Replacements do not wait for the search.
-
-        A file written without fsync may have lost its tail in a power failure, so it gets no vote.
-        """
-        router = self._router
-        if self._file_bytes < _LARGE_FILE_BYTES or not router.settings.storage_sync:
-            return
-        living = {member.id for member in router.members.values() if not member.dead}
-        dead = {*government.parliament} - living
-        places = {(id, node.id) for id in dead for node in self.nodes.all}
-        if not places <= self._searched:
-            self._searched |= places
-            self._search_at = -math.inf
-            await self._restart_voters(government)
-
-    async def _restart_voters(self, government: Government | None) -> None:
-        """Restart a stored island's permanently dead voters on the nodes with their files.
-
-        Ray may have tried to restart them elsewhere, because a restarted node has a new ID.
-        `government` is None if no citizen knows it.
-        """
-        router, now = self._router, asyncio.get_running_loop().time()
-        storage = router.settings.storage
-        living = [member.id for member in router.members.values() if not member.dead]
-        if storage is None or now < self._search_at:
-            return
-        if government is None:
-            if living or not was_restarted():  # the island is being launched, or a citizen is alive
-                return
-        elif {*government.parliament} <= {*living}:
-            return
-        self._search_at = now + self._search_backoff.next_s()
-        _, files = await asyncio.to_thread(list_files, storage, self.nodes.needs, living=living)
-        if government is None:
-            restart = plan_restart(router.island, files)
-            files = list(restart.returning) if restart is not None and restart.enough else []
-        for file in files:
-            is_listed = government is None or government.lists(file.id, file.cookie)
-            if is_listed and not file.problem and file.id not in living:
-                await asyncio.to_thread(exit_if_deposed, router.island)
-                id, text = file.id, f"The replica {file.id} is started again from its file."
-                router.events.record(
-                    "restarted", "warning", text, citizen=id, node_id=file.node, subject=id
-                )
-                arguments = router.island, file, router.settings, self.target, router.credentials
-                router.on_restarted(await asyncio.to_thread(start_again, *arguments))
 
     def _end_predecessors(self) -> None:
         """Stop the retired citizens of the island that this one was recovered from."""
@@ -524,6 +422,9 @@ class Membership:
             if self._moving in self._alive:
                 self._note_vacancies(self._alive, [self._moving])
 
+    def _cancel_move(self) -> None:
+        self._moving = None
+
     def _finish_move(self, moving: str, alive: list[str]) -> None:
         """Remove the citizen that has moved, or its replacement if that is badly placed."""
         if self._is_replacement_misplaced(moving, alive):
@@ -531,7 +432,7 @@ class Membership:
             state = "is being removed, since its node has enough voters"
         else:
             leaving, state = moving, "is being removed, since another has joined in its place"
-            why = "for the renewal" if moving in self._to_renew else "for one on a better node"
+            why = "for the renewal" if moving in self.renewal.ids else "for one on a better node"
         alive.remove(leaving)
         self._router.narrator.leaving[leaving] = why
         self._leave(leaving, state)
@@ -544,7 +445,7 @@ class Membership:
         homes, nodes = self._homes(alive), self.nodes
         home, newcomer = homes[moving], alive[-1]
         excess = partial(placement.excess_voters, seats=self._seats)
-        if moving in self._to_renew:  # it has to leave, so only another attempt can do better
+        if moving in self.renewal.ids:  # it has to leave, so only another attempt can do better
             has_room = any(node.id == home for node in nodes.needs.with_room(nodes.all))
             can_retry = has_room and home not in self._full_disks
             at_home = excess({**homes, newcomer: home}, without=moving)

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from paxos_ray.coordinator.maintenance import host_environments, host_probes, hosts
+from paxos_ray.coordinator.maintenance.host_moves import HostMoves
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.witnesses import Verdict
 from paxos_ray.wire.reports import Node
@@ -120,23 +121,23 @@ def test_a_silent_starter_is_restarted_and_a_slow_one_gets_more_time(
 
 def test_hosts_on_a_draining_node_are_dismissed_once() -> None:
     nodes = Mock(all=[Node("a", "", "", 1.0), Node("b", "", "", 1.0, draining=True)])
-    supervisor = hosts.HostSupervisor(Mock(), Mock(nodes=nodes))
-    supervisor._ask = ask = AsyncMock()
+    ask = AsyncMock()
+    moves = HostMoves(Mock(nodes=nodes), ask)
     group = {"hosts": [("h-1", 1, "a", 1, 64), ("h-2", 1, "b", 2, 64)]}
     for summary in (group, {**group, "dismissed": ["h-2"]}):
-        asyncio.run(supervisor._dismiss_misplaced({"carts": summary}))
+        asyncio.run(moves.dismiss_misplaced({"carts": summary}, {}))
     ask.assert_called_once_with(("carts", "actors.dismiss", (["h-2"],)))
 
 
 def test_a_move_to_a_better_node_is_repeated_only_if_it_has_helped() -> None:
     nodes = Mock(all=[], targets=lambda _: [Node("plain", "", "", 1.0)])
     nodes.should_leave = lambda home, *_: home == "spot"
-    supervisor = hosts.HostSupervisor(Mock(), Mock(nodes=nodes))
-    supervisor._needs["carts"] = Mock()
-    supervisor._ask = ask = AsyncMock()
+    ask = AsyncMock()
+    moves = HostMoves(Mock(nodes=nodes), ask)
     for homes, dismissed in (("spot spot", 1), ("plain spot", 2), ("plain spot", 2)):
         rows = [(f"h-{number}", 1, home, 1, 64) for number, home in enumerate(homes.split())]
-        asyncio.run(supervisor._dismiss_misplaced({"carts": {"hosts": rows, "settled": True}}))
+        groups = {"carts": {"hosts": rows, "settled": True}}
+        asyncio.run(moves.dismiss_misplaced(groups, {"carts": Mock()}))
         assert ask.call_count == dismissed
 
 

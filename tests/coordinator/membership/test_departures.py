@@ -188,7 +188,7 @@ async def test_a_move_waits_for_a_silent_newcomer():
 @scene_test
 async def test_a_renewal_tries_again_if_ray_starts_the_new_citizen_next_to_a_voter():
     scene = Scene("ABC", "ABC", 3)
-    scene.membership.renew("2")
+    scene.membership.renewal.request("2")
     await scene.reconcile()
     scene.land("B")
     await scene.shrink()
@@ -202,7 +202,7 @@ async def test_a_renewal_shares_a_node_if_there_is_no_other_way():
     scene = Scene("ABC", "ABC", 3, B={"free": {"CPU": 1.0}})
     nodes = scene.membership.nodes
     nodes.needs = nodes.needs._replace(reserved={"CPU": 1.0})
-    scene.membership.renew("2")
+    scene.membership.renewal.request("2")
     await scene.settle()
     assert scene.homes == "ABB"
 
@@ -210,7 +210,7 @@ async def test_a_renewal_shares_a_node_if_there_is_no_other_way():
 @scene_test
 async def test_a_renewal_shares_a_node_if_a_disk_is_too_small_for_a_second_copy():
     scene = Scene("ABC", "ABC", 3)
-    scene.membership.renew("2")
+    scene.membership.renewal.request("2")
     scene.membership._disks.too_small = lambda: ["C"]
     await scene.reconcile()
     scene.membership._disks.too_small = list  # the measurement expires during a long copy
@@ -222,7 +222,7 @@ async def test_a_renewal_shares_a_node_if_a_disk_is_too_small_for_a_second_copy(
 @scene_test
 async def test_a_renewal_passes_no_seat_to_a_node_with_enough_voters():
     scene = Scene("ABC", "AABBCB", 6)
-    scene.membership.renew("034")
+    scene.membership.renewal.request("034")
     await scene.reconcile()
     scene.land()
     await scene.shrink()

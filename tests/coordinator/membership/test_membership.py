@@ -15,7 +15,9 @@ from paxos_ray import UpgradeNeeded
 from paxos_ray.coordinator.health import health_of
 from paxos_ray.coordinator.membership import joining as joining_module
 from paxos_ray.coordinator.membership import membership as membership_module
+from paxos_ray.coordinator.membership import renewal
 from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.reports import Node
@@ -162,11 +164,11 @@ def test_citizens_to_renew_are_forgotten_once_they_are_gone() -> None:
         router = Router("island", Settings())
         membership = membership_of(router, TargetSize(1, 3))
         router.government = government("ab", "c", "", number=9, acclimated="abc")
-        membership.renew("abc")
+        membership.renewal.request("abc")
         assert membership.left_to_renew() == [*"cba"]
         router.government = government("bd", "e", "", number=12, acclimated="bde")
-        membership.renew("abc")
-        assert list(membership._to_renew) == membership.left_to_renew() == ["b"]
+        membership.renewal.request("abc")
+        assert list(membership.renewal.ids) == membership.left_to_renew() == ["b"]
         router.close()
 
     asyncio.run(run())
@@ -205,7 +207,7 @@ def test_a_renewal_to_a_release_below_the_level_is_abandoned(
         router = Router("island", Settings())
         router.level = 21
         membership = three_citizens(router)
-        membership.renew("abc")
+        membership.renewal.request("abc")
         too_old = INTRODUCTION._replace(level=20, ray_address=("10.0.0.9", 1))
         monkeypatch.setattr(membership.joining, "_await_launch", AsyncMock(return_value=too_old))
         monkeypatch.setattr(router, "stop", AsyncMock())
@@ -213,9 +215,9 @@ def test_a_renewal_to_a_release_below_the_level_is_abandoned(
         assert not membership.shaped, "the caller would take the renewal for complete"
         if has_caller:
             with pytest.raises(UpgradeNeeded, match=r"10\.0\.0\.9 is too old.* restore a backup"):
-                membership.renew("abc")
+                membership.renewal.request("abc")
         else:
-            monkeypatch.setattr(membership_module, "_RENEWAL_CALLER_TIMEOUT_S", -1.0)
+            monkeypatch.setattr(renewal, "_CALLER_TIMEOUT_S", -1.0)
             await membership._reconcile()
         assert membership.is_calm
         alarmed = replace(report(), old_package=membership.joining.old_package)
@@ -225,7 +227,7 @@ def test_a_renewal_to_a_release_below_the_level_is_abandoned(
         assert "10.0.0.9" in line
         for text in (line, *(event.text for event in router.events.known.events)):
             assert "restore a backup" not in text, "the status would repeat the alarm"
-        membership.renew("abc")
+        membership.renewal.request("abc")
         assert membership.left_to_renew() == [*"cba"], "the node may have been fixed"
         router.close()
 
@@ -238,9 +240,9 @@ def test_a_late_request_does_not_restart_a_stopped_renewal() -> None:
         membership = three_citizens(router)
         began_at = membership.target.version
         membership.target = membership.target.next(3)  # this stops a renewal
-        membership.renew((*"abc", began_at))
+        membership.renewal.request((*"abc", began_at))
         assert membership.left_to_renew() == []
-        membership.renew((*"abc", membership.target.version))
+        membership.renewal.request((*"abc", membership.target.version))
         assert membership.left_to_renew() == [*"cba"]
         router.close()
 
@@ -260,11 +262,11 @@ def test_only_a_few_citizens_are_launched_at_a_time(monkeypatch: pytest.MonkeyPa
         )
         for _ in range(3):
             await membership._reconcile()
-            assert len(membership.joining.pending) == membership_module.MAX_STARTING
+            assert len(membership.joining.pending) == joining_module.MAX_STARTING
         first = next(iter(membership.joining.pending))
         membership.joining.pending[first] = "installs the state"
         await membership._reconcile()
-        assert len(membership.joining.pending) == membership_module.MAX_STARTING + 1
+        assert len(membership.joining.pending) == joining_module.MAX_STARTING + 1
         router.close()
 
     asyncio.run(run())
@@ -387,18 +389,16 @@ def test_each_node_is_searched_once_for_the_large_file_of_a_dead_voter(
 
     async def run() -> None:
         router = Router("island", Settings(storage="/data", storage_sync=sync))
-        membership = membership_of(router, TargetSize(2, 3))
-        membership._file_bytes = size
+        cluster: Any = SimpleNamespace(needs=None)
+        restarts = VoterRestarts(router, lambda: TargetSize(2, 3), cluster)
         router.members.update({id: Member(id, Silent()) for id in "abc"})
         voters = government("bc", "a", "", number=9, acclimated="abc")
         for is_dead, nodes in (False, "xy"), (True, "xy"), (True, "xy"), (True, "xyz"), (True, "x"):
             router.members["a"].dead = is_dead
-            membership.nodes = SimpleNamespace(
-                all=[SimpleNamespace(id=id) for id in nodes], needs=None
-            )
-            await membership._restart_voters_with_large_files(voters)
+            cluster.all = [SimpleNamespace(id=id) for id in nodes]
+            await restarts.restart_if_large(voters, size)
         router.close()
 
-    monkeypatch.setattr("paxos_ray.coordinator.membership.membership.list_files", list_files)
+    monkeypatch.setattr("paxos_ray.coordinator.membership.voter_restarts.list_files", list_files)
     asyncio.run(run())
     assert listed == [["b", "c"]] * searches
