@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from math import inf
 from typing import Any
 
 from paxos_ray.coordinator.relaying.event_log import EventLog
@@ -50,6 +51,7 @@ class Narrator:
         self._has_lacked_quorum = False
         self._pauses = PauseMeter(queue, self._record_pause)
         self._is_pause_partial = False  # the pause started before this relay could measure it
+        self._longest_pause_s = -inf  # the longest that was recorded since the latest loss
 
     def on_deputy_called(self) -> None:
         """Record that a client failed over to this relay, the deputy.
@@ -126,7 +128,9 @@ class Narrator:
         role = _role(government, id)
         if loss.role == "leader" != role:
             role = "former leader"
-        loss.role = loss.role or role
+        if not loss.role:
+            loss.role = role
+            self._longest_pause_s = -inf
         citizen = government.citizens[id]
         if loss.is_dead:
             text = f"The {role} {id}{_place(citizen)} died: {loss.how}."
@@ -172,9 +176,14 @@ class Narrator:
             self._events.release()
         is_partial, self._is_pause_partial = self._is_pause_partial, False
         relay = "deputy" if self._events.is_deputy else "coordinator"
+        if pause_s is None and is_partial:
+            return
+        # If only this relay has lost a voter, the others keep taking it back into the majority.
+        # Each time causes a short pause, and these would crowd out all other events.
+        if (pause_s or 0.0) <= self._longest_pause_s:
+            return
+        self._longest_pause_s = pause_s or 0.0
         if pause_s is None:
-            if is_partial:
-                return
             clause, rest = f"No write was waiting at the {relay}", ""
         elif is_partial:
             clause = f"Writes paused for at least {duration(pause_s)}"

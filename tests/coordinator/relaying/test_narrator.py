@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -89,6 +90,34 @@ def test_an_idle_island_has_no_pause(writes_later: bool) -> None:
             scene.answer()
         pause = (await scene.told())["pause"]
         assert (pause.pause_s, pause.text) == (None, "No write was waiting at the coordinator.")
+
+    play(test)
+
+
+def test_further_pauses_for_the_same_loss_are_recorded_only_if_they_are_longer() -> None:
+    """The other relay still reaches b, so the voters keep taking it back into the majority."""
+
+    async def test(scene: Scene) -> None:
+        numbers = itertools.count(FIRST.number + 1)
+
+        async def pause(wait_s: float | None) -> None:
+            scene.narrator.on_government(government("ab", "c", number=next(numbers)))
+            if wait_s is not None:
+                scene.write()
+                await asyncio.sleep(wait_s)
+            scene.narrator.on_government(government("ac", "b", number=next(numbers)))
+            if wait_s is not None:
+                scene.answer()
+            await scene.told()
+
+        scene.narrator.on_silent("b", "so")
+        for wait_s in (None, None, 0.5, 0.25, None, 2.0):
+            await pause(wait_s)
+        scene.narrator.on_answer("b")
+        scene.narrator.on_silent("b", "again")
+        await pause(0.25)
+        pauses = [event.pause_s for event in scene.log.known.events if event.kind == "pause"]
+        assert pauses == [None, 0.5, 2.0, 0.25]
 
     play(test)
 
