@@ -145,7 +145,7 @@ def embed(
     Warns:
         NotStored: The island had an archive and now has none, or the folder is in memory or in a
             container's own filesystem and is not under the temporary directory.
-        SharedDisk: The folder is on a file server.
+        SharedDisk: The folder is on a file server or a Docker Desktop bind mount.
         TimersPending: `hold` is True, but the island was already released.
         ValuesMissing: Large values are missing from the backup, as in `restore`.
 

@@ -32,6 +32,8 @@ from paxos_ray.storage.owner import OWNER, without_owner
 from paxos_ray.system import sync_to_disk
 from paxos_ray.wire.errors import MissingFiles, NotStored, SharedDisk, StorageError
 
+_DOCKER_DESKTOP_MOUNT = "fakeowner"  # the filesystem type of a host folder in a container
+
 
 def check_before_locking(directory: Path) -> None:
     """Raise `StorageError` if citizens on Ray have moved out of this directory.
@@ -170,6 +172,14 @@ def warn_of_filesystem(directory: str, sync: bool) -> None:
             f"{directory} is on a filesystem that machines can share ({kind}, {source}). Unless "
             "it supports locks and honors fsync, the island can run twice or lose writes: use a "
             "local disk",
+            SharedDisk,
+            stacklevel=3,
+        )
+    elif kind == _DOCKER_DESKTOP_MOUNT:
+        warnings.warn(
+            f"{directory} is on a Docker Desktop bind mount ({kind}), where file locks are "
+            "reported to be unreliable. Without them, the island can run twice and damage its "
+            "files: use a named volume",
             SharedDisk,
             stacklevel=3,
         )

@@ -139,6 +139,7 @@ def test_a_visit_keeps_the_settings_and_founds_nothing(stored, tmp_path):
         ("tmpfs", NotStored, "when the machine restarts"),
         ("overlay", NotStored, "with their container"),
         ("nfs4", SharedDisk, "machines can share"),
+        ("fakeowner", SharedDisk, "use a named volume"),
     ],
 )
 def test_a_weak_filesystem_warns(embed, tmp_path, monkeypatch, kind, warning, text):
