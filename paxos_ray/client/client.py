@@ -148,6 +148,9 @@ class Client(IslandClient):
         """The original client, even in the copies that `reference_for_task` returns."""
         self._calls = LeaderCalls(self.flow_control.leave)
         self._calls.aligns_keepalives = subscriptions is not None
+        # A subclass can replace these two to postpone calls.
+        self._writes = self._calls.waiting
+        self._add_query = self._calls.read
         self._retries = Retries(self, self._calls, self._loop.time)
         self._queries: deque[tuple[Operation, Response[Any]]] = deque()  # from other threads
         self._closed: Exception | None = None
@@ -231,12 +234,12 @@ class Client(IslandClient):
             send = partial(self._queue_write, operation, response)
             writes.add((self.island_id, target_of(operation)), response, send, self.flow_control)
         else:
-            self._calls.waiting.append((operation, response))
+            self._writes.append((operation, response))
             self._wake()
         return response
 
     def _queue_write(self, operation: Operation, response: Response[Any]) -> None:
-        self._calls.waiting.append((operation, response))
+        self._writes.append((operation, response))
         self._wake()  # if the client is closed, this fails the write
 
     def read(
@@ -306,7 +309,7 @@ class Client(IslandClient):
         if is_query:
             self._queue_query(operation, response, "linearizable")
         else:
-            self._calls.waiting.append((operation, response))
+            self._writes.append((operation, response))
             self._wake.from_loop()
         return True
 
@@ -516,7 +519,7 @@ class Client(IslandClient):
             return
         calls, queries = self._calls, self._queries
         while queries:
-            calls.read(*queries.popleft())
+            self._add_query(*queries.popleft())
         if self.link.known.is_set():
             now = self._loop.time()
             while (call := calls.next(now)) is not None:

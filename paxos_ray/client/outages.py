@@ -1,4 +1,4 @@
-"""Tracks the workers that this process cannot reach, so that a timeout can explain itself.
+"""Tracks the workers that are unreachable or still starting, so that a timeout can explain itself.
 
 Most waits do not know which client they belong to. A timeout therefore lists every current outage,
 and each description names its island."""
@@ -13,24 +13,24 @@ from paxos_ray.wire.errors import TimedOut
 class Outage(NamedTuple):
     """An outage of an island's worker. Calls wait for the worker unless `is_overdue` is true."""
 
-    island: str
     description: str
     is_overdue: bool
 
 
-outages: dict[object, Outage] = {}
-"""The current outages, by connection."""
+outages: dict[tuple[object, str | None], Outage] = {}
+"""The current outages, by `Link` and group. The group is None if the whole worker is down."""
 
 
-def is_awaiting_worker(island: str) -> bool:
-    """Return whether calls to this island are waiting for its worker."""
-    current = outages.copy().values()
-    return any(outage.island == island and not outage.is_overdue for outage in current)
+def is_awaiting_worker(link: object, group: str) -> bool:
+    """Return whether calls to this group are waiting for its worker."""
+    outage = outages.get((link, None)) or outages.get((link, group))
+    return outage is not None and not outage.is_overdue
 
 
-def has_given_up(island: str) -> bool:
-    """Return whether this island's worker has been down for longer than `attach` allows."""
-    return any(outage.island == island and outage.is_overdue for outage in outages.copy().values())
+def has_given_up(link: object) -> bool:
+    """Return whether this link's worker has been down for longer than `attach` allows."""
+    outage = outages.get((link, None))
+    return outage is not None and outage.is_overdue
 
 
 def timed_out(message: str, kind: type[TimedOut] = TimedOut) -> TimedOut:

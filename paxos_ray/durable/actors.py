@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.progress import display
 from paxos_ray.client.steps import origin_of_task
 from paxos_ray.durable.activity import HostActivity, RunningTurn
@@ -788,7 +789,7 @@ class Actors(Messages, Generic[T]):
                 f"the hosts of {self.name!r} will change when their running turns and steps "
                 f"finish or reach drain_s. See activity(), and cancel any that hang{hint}"
             )
-        return TimedOut(
+        return timed_out(
             f"the hosts of {self.name!r} are still starting: {state}. Check that the cluster has "
             "the free resources and labels that their ray_options require. Increase timeout_s if "
             "Ray is still installing their runtime_env or their modules are slow to import"

@@ -33,10 +33,11 @@ def attach(
         storage: The folder that the worker passes to `embed`. Omit it for an island on Ray.
         secret: The island's secret. Defaults to the `PAXOS_RAY_SECRET` environment variable. If a
             required secret is missing, the first call raises `SecretNeeded`.
-        timeout_s: How long the worker may be down, in seconds, before calls stop waiting and raise
-            `NoQuorum`, a subclass of `TimedOut`. As with any timeout, the calls may still take
-            effect. By default, each call waits until its own timeout. A process has one connection
-            per island, so the latest value applies to all its handles. Ignored without `storage`.
+        timeout_s: How long the worker may be down or starting, in seconds, before the calls that
+            wait for it raise `NoQuorum`, a subclass of `TimedOut`. As with any timeout, the calls
+            may still take effect. By default, each call waits until its own timeout. A process has
+            one connection per island, so the latest value applies to all its handles. Ignored
+            without `storage`.
 
     Raises:
         UnknownIsland: The Ray cluster has no island with this name.

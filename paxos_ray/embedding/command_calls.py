@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import Any, NamedTuple
 
 MAKE_WAY = "make_way"
@@ -21,6 +22,22 @@ Returns a `ClientWelcome`.
 
 CALL = "call"
 """A call that carries a `Request` and returns the method's result and error."""
+
+GROUP_STAGE = "group_stage"
+"""Takes a group's pickled name and returns the value of its `Stage`. Added in 0.17."""
+
+
+class Stage(Enum):
+    """How far a worker has come with starting a group."""
+
+    EXPECTED = b"expected"
+    """It may be about to deploy the group, so a call could find it missing or outdated."""
+
+    DORMANT = b"dormant"
+    """It seems to have deployed all its groups, but not this stored one, which has no hosts."""
+
+    READY = b"ready"
+    """Calls have no reason to wait for the worker's startup."""
 
 
 class Welcome(NamedTuple):
@@ -48,7 +65,8 @@ class Request(NamedTuple):
 
     - `adopt` takes the caller's sessions from an earlier connection.
     - `start_hosts` takes a group that the caller uses.
-    - `await_class` delays all later calls while the worker may be about to deploy a group.
+    - `await_class` delays all later calls while a group is `Stage.EXPECTED`. It is used only if the
+      client or the worker predates `GROUP_STAGE`.
     - `supervise` calls `Hosts.supervise`.
     """
 

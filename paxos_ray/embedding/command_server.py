@@ -24,9 +24,11 @@ from paxos_ray.embedding.command_calls import (
     ADMIT,
     ATTACH,
     CALL,
+    GROUP_STAGE,
     MAKE_WAY,
     ClientWelcome,
     Request,
+    Stage,
     Welcome,
 )
 from paxos_ray.embedding.hosts import EmbeddedHosts
@@ -218,6 +220,7 @@ class _Connection(PacedLine):
             ADMIT: self._admit,
             ATTACH: self._attach,
             CALL: self._serve,
+            GROUP_STAGE: self._report_stage,
         }
         super().__init__(LineServer(methods, commands.key))
         self.sessions: frozenset[Position] = frozenset()
@@ -257,9 +260,18 @@ class _Connection(PacedLine):
         )
         respond(pickle.dumps(tuple(welcome)), None)
 
-    def _serve(self, pickled: bytes, respond: Respond) -> None:
+    def _check_admitted(self) -> None:
         if not self._is_admitted:
             raise NotAdmitted("the caller has not provided the island's secret")
+
+    def _report_stage(self, pickled: bytes, respond: Respond) -> None:
+        self._check_admitted()
+        hosts = self._commands.hosts
+        stage = Stage.READY if hosts is None else hosts.stage_of(pickle.loads(pickled))
+        respond(stage.value, None)
+
+    def _serve(self, pickled: bytes, respond: Respond) -> None:
+        self._check_admitted()
         commands, done = self._commands, partial(self._answer, respond)
         method, arguments, host = Request._make(pickle.loads(pickled))
         hosts = commands.hosts

@@ -141,6 +141,10 @@ class GroupStarts:
         with self._lock:
             return group not in self.started and group not in self._written
 
+    def awaits_program(self, group: str) -> bool:
+        """Return whether a group has not started, and the program is not in `serve_forever`."""
+        return group not in self.started and not self._wants_all
+
     def may_pass_class(self, group: str) -> bool:
         """Return whether a group's class is being passed for the first time, or may be soon."""
         with self._lock:

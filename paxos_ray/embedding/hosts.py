@@ -19,6 +19,7 @@ from paxos_ray.client.steps import is_in_step
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.runtime.program_stop import program_stops
+from paxos_ray.embedding.command_calls import Stage
 from paxos_ray.embedding.edit_checks import EditChecks
 from paxos_ray.embedding.group_starts import GroupStarts, Use
 from paxos_ray.embedding.ray_use import HostsWithRay
@@ -101,6 +102,18 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
         The group does not have to exist.
         """
         return self._starts.may_pass_class(group)
+
+    def stage_of(self, group: str) -> Stage:
+        """Return what a caller of this group can expect. The group does not have to exist."""
+        if self.may_pass_class(group):
+            return Stage.EXPECTED
+        if not self._starts.awaits_program(group):
+            return Stage.READY
+        if self._groups_token is None:  # nothing has needed the list of groups yet
+            self.supervise()
+            return Stage.DORMANT
+        summary = self._groups.get(group)
+        return Stage.READY if summary is None or summary.get("held") else Stage.DORMANT
 
     def alarms(self, groups: Collection[str]) -> dict[str, str]:
         """Return these groups' process-local alarms, by name."""

@@ -18,9 +18,11 @@ from typing_extensions import override
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome, shared_loop
 from paxos_ray.client.interfaces import ConnectionLost, ProcessLost, RemoteCall
+from paxos_ray.client.outages import Outage, outages
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
 from paxos_ray.embedding import volume_socket
-from paxos_ray.embedding.command_calls import CALL, Request
+from paxos_ray.embedding.command_calls import CALL, Request, Stage
+from paxos_ray.embedding.group_stages import GroupStages
 from paxos_ray.embedding.large_values import CitizenValueStores
 from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.owner_socket import Address, open_line
@@ -57,6 +59,8 @@ class OwnerProxy(IslandServer):
     Subclasses decide how to connect.
     """
 
+    _pauses_older_owners = False  # see `GroupStages`
+
     def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
         super().__init__("")
         self.hold.release()  # no hosts run here
@@ -70,6 +74,7 @@ class OwnerProxy(IslandServer):
         self._line: Line | None = None
         self._queue: deque[_Queued] = deque()
         self._used_groups: set[str] = set()
+        self._stages = GroupStages(self._note_stage, self._pauses_older_owners)
         self._error: Exception | None = None
         self._hosts = _OwnersHosts(self)
         lazy_hosts[self._hosts] = self._note_use
@@ -120,6 +125,7 @@ class OwnerProxy(IslandServer):
         if group not in self._used_groups:
             self._used_groups.add(group)
             self._loop.call_soon_threadsafe(self.ask, "start_hosts", (group,), _ignore)
+            self._loop.call_soon_threadsafe(self._stages.add, group)
 
     # -- in the event loop --------------------------------------------------------------------
 
@@ -145,12 +151,41 @@ class OwnerProxy(IslandServer):
                 for group in self._used_groups.copy():
                     self.ask("start_hosts", (group,), _ignore)
                 self._send_queued()
+                self._stages.connect(self._line)
+                for client in self.clients:
+                    client.replica_reads.start_over()
                 if not self.running:  # it failed while connecting
                     self._line.close()
                 await self._line.closed
                 self._line = line = None
+                self._forget_owner()
         except Exception as error:  # noqa: BLE001 - otherwise calls would wait forever
             self.fail(error)
+
+    def _note_stage(self, group: str, stage: Stage) -> None:
+        """Let timeouts explain that the owner has not started a group."""
+        key = self.clients[0].link, group
+        if stage is Stage.READY:
+            outages.pop(key, None)
+            return
+        description = (
+            f"the worker of island {self.name!r} is still starting, and does not run the actors "
+            f"{group!r} yet: check that {self.owner} gets to its island.actors call"
+        )
+        outages[key] = Outage(description, self._is_overdue(self._stages.unready_since[group]))
+
+    def _is_overdue(self, since: float) -> bool:
+        """Return whether calls should stop waiting for an owner that has been away since then."""
+        return False
+
+    def _forget_owner(self) -> None:
+        self._stages.disconnect()
+        self._end_outages()
+
+    def _end_outages(self) -> None:
+        for link, group in outages.copy():
+            if link is self.clients[0].link:
+                del outages[link, group]
 
     def _send_queued(self) -> None:
         for _ in range(len(self._queue)):

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import Waker
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
-from paxos_ray.client.outages import is_awaiting_worker, timed_out
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.reads.read_batches import (
     BatchCall,
     Consistency,
@@ -95,6 +95,8 @@ class ReplicaReads:
         """Whether the network is slow. See `ReadReplicas.choose`."""
         self.seen = NOTHING
         """The latest position reflected in any response to this client."""
+        self.is_awaiting_worker: Callable[[], bool] = bool
+        """Returns whether an embedded island's worker is away, and reads should wait for it."""
         self._island = island
         self._access = access
         self._loop = loop
@@ -125,6 +127,13 @@ class ReplicaReads:
         batches = [batch for batch in self._queues["session"].retries if batch.rounds]
         batches += () if self._at_leader is None else (self._at_leader,)
         return [read.response for batch in batches for read in batch.reads]
+
+    def start_over(self) -> None:
+        """Forget all failures, which say nothing about an embedded island's new owner."""
+        self._replicas.forget_failures()
+        batches = [call.batch for call in self._calls.values()]
+        for batch in (*batches, *self._queues["eventual"].retries):
+            batch.began = batch.not_before = self._loop.time()
 
     def close(self, error: Exception) -> None:
         """Fail all pending and future reads with `error`."""
@@ -340,10 +349,9 @@ class ReplicaReads:
             self._replicas.avoid(call.replica, silent=True)
             self._retry(call, call.reads)
         for batch in self._queues["eventual"].retries:
-            if batch.rounds and now - batch.began > NO_QUORUM_AFTER_S:
-                if is_awaiting_worker(self._island):
-                    batch.began = now
-                    continue
+            if batch.rounds and self.is_awaiting_worker():
+                batch.began = now
+            elif batch.rounds and now - batch.began > NO_QUORUM_AFTER_S:
                 for read in batch.reads:
                     read.response.interrupt(
                         timed_out(f"no citizen of island {self._island!r} is responding", NoQuorum)

@@ -100,6 +100,11 @@ class ReadReplicas:
         if position > replica.position:
             replica.position = position
 
+    def forget_failures(self) -> None:
+        """Stop avoiding any citizen."""
+        for replica in self._known.values():
+            self.answered(replica, NOTHING)
+
     def avoid(self, replica: ReadReplica, silent: bool) -> None:
         """Avoid an unreachable or unresponsive citizen for a while."""
         replica.silent += silent

@@ -200,6 +200,10 @@ class ActorCaller:
         """See `Caller.unanswered`."""
         return self._calls.unanswered()
 
+    def awaiting_hosts(self) -> Iterator[Response[Any]]:
+        """See `PendingCalls.awaiting_hosts`."""
+        return self._calls.awaiting_hosts()
+
     def excuse_lost_hosts(self) -> None:
         """Stop blaming the pending calls for hosts that were stopped. Call from the event loop."""
         for call in self._calls.unanswered_calls():

@@ -187,6 +187,10 @@ class PendingCalls:
         """Yield the responses of all unanswered calls and messages."""
         return (call.response for call in self.unanswered_calls())
 
+    def awaiting_hosts(self) -> Iterator[Response[Any]]:
+        """Yield the responses of `unanswered` that the store cannot provide without a host."""
+        return (call.response for call in self.unanswered_calls() if call not in self._posting)
+
     def unanswered_calls(self) -> Iterator[Call]:
         """Yield all unanswered calls and messages."""
         for calls in (self._calls.unanswered(), self._posting, *self._postponed.values()):

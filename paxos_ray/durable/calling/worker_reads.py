@@ -22,15 +22,17 @@ _MAX_LOOP_BLOCK_S = 1.0
 
 
 def read_from_worker(client: Client, query: Query[T], limit_s: float | None = None) -> T:
-    """Return the result of a query. `limit_s` applies only while no worker is running."""
+    """Return the result of a query. `limit_s` applies only while the worker is down or starting."""
     message = "the call was not sent"
     if limit_s is None and in_event_loop():
         limit_s = _MAX_LOOP_BLOCK_S
         message += " (in a coroutine, `submit` and `start_async` wait for the worker)"
+    group, _, _ = query
     response: Response[T] = client.read(query)
     while True:
         try:
             return response.result(None if limit_s is None else max(limit_s, _MIN_WAIT_S))
         except TimedOut as error:
-            if isinstance(error, NoQuorum) or response.error or is_awaiting_worker(client.island):
+            is_waiting = is_awaiting_worker(client.link, group)
+            if isinstance(error, NoQuorum) or response.error or is_waiting:
                 raise timed_out(message, type(error)) from None

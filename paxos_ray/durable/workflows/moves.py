@@ -8,13 +8,13 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
+from paxos_ray.client.outages import timed_out
 from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.workflows.reports import RunStatus, status_of
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, FAILED, FINAL, QUEUED, RunVersion
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import TimedOut
 
 MAX_MOVING: Final = 1_000
 """The maximum number of runs that one call moves concurrently.
@@ -58,7 +58,7 @@ def move(
         elif not moving:
             return result
         elif deadline.expired:
-            raise TimedOut(
+            raise timed_out(
                 f"{result.moved:,} runs were moved, and {len(result.left):,} do not fit. "
                 f"{len(moving):,} will be tried when their running steps have ended, such as "
                 f"{moving[0].id!r} of {group}[{moving[0].key!r}]. Call again for the rest"

@@ -47,7 +47,6 @@ class FolderClient(IslandClient):
     def __init__(self, target: Target) -> None:
         self.island = target.name
         self.target = target
-        self._groups: set[str] = set()
         self._proxy: WorkerProxy | None = None
         self._test_client: Client | None = None
         self._embedded: tuple[object, Client | None] = None, None
@@ -70,13 +69,6 @@ class FolderClient(IslandClient):
         if own is not None and own.island_id == self.island_id:
             return home_client, ()
         return folder_client, tuple(self.target)
-
-    def add_group(self, group: str) -> None:
-        """Record that the program has a handle to this group. This does not connect."""
-        with _lock:
-            self._groups.add(group)
-            if self._proxy is not None:
-                self._proxy.add_group(group)
 
     def is_reusable(self) -> bool:
         """Return whether `attach` can reuse this client for new handles."""
@@ -125,8 +117,6 @@ class FolderClient(IslandClient):
             proxy = _proxies.get(self.target)
             if proxy is None or not proxy.running:
                 proxy = _proxies[self.target] = WorkerProxy(self.target, folder_client)
-            for group in self._groups:
-                proxy.add_group(group)
             self._proxy = proxy
         return proxy
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from typing_extensions import override
 
 from paxos_ray.client.home import home
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.embedding.clients.folder_client import FolderClient, folder_client
+from paxos_ray.embedding.clients.folder_client import folder_client
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.embedding.single_node import SingleNodeIsland
 from paxos_ray.island.names import check_name, directory_of
@@ -41,7 +41,6 @@ class ClientIsland(SingleNodeIsland):
                 f"embed returns. Here, call actors({name!r}), and annotate the result as "
                 f"Actors[{getattr(cls, '__name__', 'YourClass')}] for type checkers"
             )
-        cast("FolderClient", self._client).add_group(name)
         return super().actors(name, **options) if options else self._actors(name)
 
     @override

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -16,19 +14,19 @@ from typing_extensions import override
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
-from paxos_ray.client.outages import Outage, outages
+from paxos_ray.client.outages import Outage, has_given_up, outages
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.descriptions import about_query, note_about
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import wake_run_waits
 from paxos_ray.embedding import owner_socket
-from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome, Request
+from paxos_ray.embedding.clients.worker_client import WorkerClient
+from paxos_ray.embedding.command_calls import ATTACH, GROUP_STAGE, ClientWelcome, Stage
 from paxos_ray.embedding.owner_proxy import RESPONSE_TIMEOUT_S, OwnerProxy
 from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.ray_use import LinkWithRay, register_connection
 from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.lines.line import Line
-from paxos_ray.local.server import Done
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.pickling.user_modules import worker_scripts
@@ -78,6 +76,8 @@ class WorkerProxy(OwnerProxy):
     Pickled handles are loaded by calling `unpickle` with the fields of `target`.
     """
 
+    _pauses_older_owners = True
+
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
         super().__init__(target.name, Path(target.directory), target.credentials)
         self.is_orphan = False
@@ -85,23 +85,15 @@ class WorkerProxy(OwnerProxy):
         self._target = target
         self._history: tuple[str, ...] = ()  # see `ClientWelcome`
         self._tried_token = ""  # identifies the owner that was tried last
-        self._groups: set[str] = set()
-        self._unannounced: deque[str] = deque()
         link = _Link(self.name, self, self._hosts)
         link.unpickle = unpickle
         link.target = target
-        self.client = Client(link, directory=target.directory)
-        self.client.is_folder_client = True
+        self.client = WorkerClient(link, target.directory, self._stages.add)
+        self.client.replica_reads.is_awaiting_worker = self._is_awaiting_worker
         # Every worker that accepts clients is at this level or above.
         self.client.level = OLDEST_SERVED
         self.clients = [self.client]
         self._loop.call_soon_threadsafe(spawn, self._stay_connected())
-
-    def add_group(self, group: str) -> None:
-        """Have a starting worker hold back this client's calls until the group is deployed."""
-        if group not in self._groups:
-            self._unannounced.append(group)
-            self._groups.add(group)
 
     def check_new_worker(self) -> None:
         """If a new worker has just started, wait to learn whether it runs the same island."""
@@ -133,7 +125,7 @@ class WorkerProxy(OwnerProxy):
             f"this object uses the parent process's connection to island {self.name!r}. Get a new "
             f"handle from paxos_ray.attach({self.name!r}, storage={str(self.directory.parent)!r})"
         )
-        outages.pop(self, None)
+        self._end_outages()
         if self._line is not None and (file := self._line.fileno()) is not None:
             owner_socket.leave_to_parent([file])
         self.client.orphan(self._error)
@@ -141,13 +133,38 @@ class WorkerProxy(OwnerProxy):
     # -- in the event loop --------------------------------------------------------------------
 
     @override
-    def send(self, request: Request, done: Done) -> None:
-        while self._unannounced and self._line is not None and request.method != "adopt":
-            group = self._unannounced.popleft()
-            super().send(Request("await_class", (group,)), partial(self._describe, group))
-        super().send(request, done)
+    def _note_stage(self, group: str, stage: Stage) -> None:
+        super()._note_stage(group, stage)
+        if stage is Stage.EXPECTED:
+            self.client.open_groups.discard(group)
+        else:
+            if stage is Stage.READY or group not in self.client.open_groups:
+                self._describe(group)
+            self.client.open_group(group)
+        outage = outages.get((self.client.link, group))
+        if outage is not None and outage.is_overdue:
+            self.client.interrupt_group(group, _no_quorum(outage))
 
-    def _describe(self, group: str, _: None, error: Exception | None) -> None:
+    @override
+    def _is_overdue(self, since: float) -> bool:
+        return real_time.monotonic() - since >= outage_timeouts_s.get(self._target, inf)
+
+    @override
+    def _forget_owner(self) -> None:
+        super()._forget_owner()
+        self.client.open_groups.clear()
+
+    def _is_awaiting_worker(self) -> bool:
+        """Return whether the worker is down, stopping, or delaying all calls as it starts."""
+        if self._line is None or not self._line.methods:
+            return not has_given_up(self.client.link)
+        if GROUP_STAGE not in self._line.methods and self._stages.unready_since:
+            return not self._is_overdue(min(self._stages.unready_since.values()))
+        with suppress(StorageError):
+            return self._find_owner()[0].is_ending
+        return False
+
+    def _describe(self, group: str) -> None:
         """Refresh a group's cached class description, which a restart may have changed."""
 
         def store(description: Any, error: Exception | None) -> None:
@@ -158,8 +175,7 @@ class WorkerProxy(OwnerProxy):
                     "the worker of island %r has not deployed the actors %r", self.name, group
                 )
 
-        if error is None:
-            ClientPort(self.client, lambda: None).read(about_query(group), store)
+        ClientPort(self.client, lambda: None).read(about_query(group), store)
 
     @override
     async def _reconnect(self) -> Line:
@@ -173,22 +189,19 @@ class WorkerProxy(OwnerProxy):
                 outcome = await self._try_worker(owner, address)
                 self._tried_token = owner.token
                 if isinstance(outcome, Line):
-                    self._unannounced.extend(self._groups.difference(self._unannounced.copy()))
                     return outcome
-                timeout_s = outage_timeouts_s.get(self._target, inf)
-                is_overdue = real_time.monotonic() - began >= timeout_s
-                outages[self] = Outage(self.name, outcome, is_overdue)
+                outage = Outage(outcome, self._is_overdue(began))
+                outages[self.client.link, None] = outage
                 if warning.expired:
                     log.warning("%s", outcome)
                     warning = Deadline(None)
-                if is_overdue:
-                    message = f"{outcome}. The call may still take effect"
-                    self.client.interrupt(NoQuorum(message))
+                if outage.is_overdue:
+                    self.client.interrupt(_no_quorum(outage))
                     wake_run_waits(self.client)  # the next round interrupts their reads
-                await self._wait_to_retry(address, is_overdue)
+                await self._wait_to_retry(address, outage.is_overdue)
             raise self._error
         finally:
-            outages.pop(self, None)
+            self._end_outages()
 
     async def _try_worker(self, owner: Owner, address: owner_socket.Address | None) -> Line | str:
         """Return a connection, or a message explaining why connecting failed."""
@@ -243,3 +256,7 @@ class WorkerProxy(OwnerProxy):
             if folder.is_of_one_island:
                 return f"did you mean storage={str(folder.path.parent)!r}?"
         return "none has used this folder yet"
+
+
+def _no_quorum(outage: Outage) -> NoQuorum:
+    return NoQuorum(f"{outage.description}. The call may still take effect")

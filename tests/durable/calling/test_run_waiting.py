@@ -215,7 +215,7 @@ def test_a_pause_is_reported_once_when_two_answers_show_it(
     monkeypatch, caplog, runs, is_changed, warnings
 ):
     async def main():
-        notice, changed = run_waiting._PauseNotice("group"), asyncio.Event()
+        notice, changed = run_waiting._PauseNotice("group"), run_waiting._Changed()
         for run in runs + runs[:1] * warnings:
             if is_changed:
                 changed.set()

@@ -19,12 +19,12 @@ class Shop(Programs):
     def attach(self, **options):
         return paxos_ray.attach("shop", storage=self.folder / "state", **options)
 
-    def run(self, source):
+    def run(self, source, **options):
         """Start a program that has imported `Order`."""
         name = f"program_{len(self._started)}.py"
         head = f"sys.path.append({str(ROOT)!r})\nfrom {__package__}.orders import Order\n"
         self.write(name, head + textwrap.dedent(source))
-        return self.start(name)
+        return self.start(name, **options)
 
     def finish(self, source):
         """Run a program, which must succeed."""

@@ -26,6 +26,7 @@ from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
 from paxos_ray.client import program_waits
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.live_iterator import limit_of
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import is_in_step, task_origin
@@ -80,7 +81,6 @@ from paxos_ray.wire.errors import (
     InvalidArgument,
     OutcomeUnknown,
     PaxosError,
-    TimedOut,
 )
 from paxos_ray.wire.large_values import Content
 
@@ -391,7 +391,7 @@ class RunRequests:
         count = await self._restart(name, limit_s)
         while not count and await self._runs_detached(name):  # a new host has yet to replay the run
             if deadline.expired:
-                raise TimedOut(
+                raise timed_out(
                     f"the step {name!r} was not restarted: no host has loaded its run yet"
                 )
             await self._waiter.sleep(_RESTART_DELAY_S)
