@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Iterator
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final, NamedTuple, Self
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -19,6 +20,7 @@ MAX_EXPRESSION_LENGTH: Final = 500
 MAX_CATCH_UP: Final = 1_000
 
 _DAY_MS: Final = 86_400_000
+_SEARCHED_YEARS: Final = 50  # as in CronSim
 _LONGEST_STEPS: Final = (60, 24, 31, 12, 7)
 _UNTIL_SUNDAY: Final = re.compile(r"(MON|TUE|WED|THU|FRI|SAT|[1-6])-SUN", re.IGNORECASE)
 _FIELDS: Final = "minute, hour, day of the month, month and day of the week, as in '30 2 * * *'"
@@ -91,10 +93,28 @@ class Cron(NamedTuple):
 
     def times_ms(self, after_ms: int) -> Iterator[int]:
         """Yield the scheduled times after `after_ms`, in order. Raises `InvalidArgument`."""
-        after = datetime.fromtimestamp(after_ms // 1000, _load_zone(self.zone))
+        zone = _load_zone(self.zone)
+        after = datetime.fromtimestamp(after_ms // 1000, zone)
+        minute, hour, *_ = self.expression.split()
+        times: Iterator[datetime]
+        if zone is not UTC and (minute.startswith("*") or hour.startswith("*")):
+            # CronSim steps through such a zone's hours itself, and errs if the clocks change around
+            # midnight or by half an hour. It therefore only lists the readings of the clock.
+            readings = self._matches(_earliest_reading(after))
+            times = _instants_showing(readings, zone, after.year)
+        else:
+            times = self._matches(after)
+        for time in times:
+            # In a repeated hour, the first times can be from its first occurrence.
+            time_ms = 1000 * int(time.timestamp())
+            if time_ms > after_ms:
+                yield time_ms
+                after_ms = time_ms
+
+    def _matches(self, after: datetime) -> Iterator[datetime]:
         try:
             # CronSim parses SUN as 0, which cannot end a range that starts on another day.
-            times = CronSim(_UNTIL_SUNDAY.sub(r"\1-7", self.expression), after)
+            return CronSim(_UNTIL_SUNDAY.sub(r"\1-7", self.expression), after)
         # Some combinations of `#`, `L` and `/` slip past CronSim's validation.
         except (CronSimError, AssertionError, TypeError) as error:
             why = str(error).lower() if isinstance(error, CronSimError) else "bad day-of-week"
@@ -102,12 +122,34 @@ class Cron(NamedTuple):
                 f"the cron expression {self.expression!r} is invalid or never matches: {why}. Its "
                 f"fields are {_FIELDS}"
             ) from None
-        for time in times:
-            # In a repeated hour, CronSim may start with a time from the first occurrence.
-            time_ms = 1000 * int(time.timestamp())
-            if time_ms > after_ms:
-                yield time_ms
-                after_ms = time_ms
+
+
+def _earliest_reading(after: datetime) -> datetime:
+    """Return a naive time below all that the clock shows after `after`, even if it is set back."""
+    repeated_s = after.replace(fold=1).timestamp() - after.timestamp()
+    return after.replace(tzinfo=None, fold=0) - timedelta(seconds=repeated_s)
+
+
+def _instants_showing(readings: Iterator[datetime], zone: tzinfo, year: int) -> Iterator[datetime]:
+    """Yield, in order, the times at which the zone's clock shows one of the ascending `readings`.
+
+    Gives up after `_SEARCHED_YEARS` without one, counted from `year` at first.
+    """
+    repetitions: deque[datetime] = deque()
+    for reading in readings:
+        first = reading.replace(tzinfo=zone)
+        second = first.replace(fold=1)
+        if first.timestamp() > second.timestamp():  # the clock skips this reading
+            if reading.year > year + _SEARCHED_YEARS:
+                break
+            continue
+        while repetitions and repetitions[0].timestamp() < first.timestamp():
+            yield repetitions.popleft()
+        yield first
+        year = reading.year
+        if second.timestamp() > first.timestamp():
+            repetitions.append(second)
+    yield from repetitions
 
 
 def drifts(first: datetime, every_ms: int) -> bool:

@@ -78,6 +78,22 @@ CASES = {
         ("0 0 * * *", "America/Santiago", "2024-09-07T12:00Z"),
         ["09-08 01:00-0300", "09-09 00:00-0300"],
     ),
+    "every half hour of a skipped midnight": (
+        ("*/30 0 * * FRI,SUN", "Africa/Cairo", "2025-04-23T12:00Z"),
+        ["04-27 00:00+0300", "04-27 00:30+0300"],
+    ),
+    "every hour around a change by half an hour": (
+        ("15 * * * *", "Australia/Lord_Howe", "2025-10-05T01:00+10:30"),
+        ["10-05 01:15+1030", "10-05 03:15+1100"],
+    ),
+    "both occurrences from within the first": (
+        ("*/20 2 * * *", "Europe/Berlin", "2027-10-31T02:30+02:00"),
+        ["10-31 02:40+0200", "10-31 02:00+0100", "10-31 02:20+0100", "10-31 02:40+0100"],
+    ),
+    "a repeated hour that spans midnight": (
+        ("*/30 23 * * SAT", "America/St_Johns", "2010-11-06T23:45-02:30"),
+        ["11-06 23:30-0330", "11-13 23:00-0330"],
+    ),
     "either kind of day": (
         ("0 0 13 * FRI", "UTC", "2027-01-09T00:00Z"),
         ["01-13 00:00+0000", "01-15 00:00+0000"],
@@ -135,6 +151,11 @@ def test_the_next_times(case):
 def test_a_wrong_expression_is_refused(expression, why):
     with pytest.raises(InvalidArgument, match=why):
         Cron.of(expression, "UTC").next_ms(0)
+
+
+def test_an_expression_that_matches_only_skipped_hours_is_refused():
+    with pytest.raises(InvalidArgument, match="never matches"):
+        Cron.of("*/30 2 * 3 0L", BERLIN).next_ms(20_000 * DAY_MS)
 
 
 @pytest.mark.parametrize(
