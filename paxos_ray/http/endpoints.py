@@ -164,7 +164,13 @@ class Exchange(NamedTuple):
             return nullcontext()
         size = len(self.request.canonical)
         return self.room.starting(
-            self.group, self.tenant, size, self._actor_key(), self._key(), self.action.name, if_open
+            self.group,
+            self.tenant,
+            size,
+            self._actor_key(),
+            self._key(),
+            self.action.name or "",
+            if_open,
         )
 
     def _actor_key(self) -> str | int | UUID:
