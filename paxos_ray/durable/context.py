@@ -19,6 +19,7 @@ from paxos_ray.durable.calling.context_base import CallingContext
 from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.data.cron import Cron, drifts
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
+from paxos_ray.durable.data.equal_schedules import EqualSchedules, StoredSchedules, has_one_pickle
 from paxos_ray.durable.data.invocation import DetachedInvocation, Invocation
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
@@ -86,6 +87,7 @@ class ActorGroup(Protocol):
     functions: Mapping[str, Callable[..., Any]]
     max_waiting: int
     application: Application | None
+    schedules: StoredSchedules
 
     def full(self) -> Mapping[str, int]:
         """See `Host.full`."""
@@ -146,7 +148,7 @@ class ActorContext(CallingContext):
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),
         *("_application", "_grants", "_waits", "_why_closed"),
-        *("_deletes_actor", "_sent_messages", "_timer_orders"),
+        *("_deletes_actor", "_sent_messages", "_timer_orders", "_equal_schedules"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation) -> None:
@@ -162,6 +164,7 @@ class ActorContext(CallingContext):
         self._waits: dict[Future[Any], ActorName] = {}
         self._grants: dict[str, tuple[GrantingHandle, int]] = {}  # the last token, by name
         self._timer_orders: dict[str, TimerOrder] = {}
+        self._equal_schedules: EqualSchedules | None = None
         self._sent_messages: list[Outgoing] = []
         self._deletes_actor = False
         self._why_closed = ""
@@ -407,10 +410,11 @@ class ActorContext(CallingContext):
 
         #### Changing a schedule
 
-        Setting a schedule again with the same expression, zone, method, pickled arguments and
-        `name` only updates its `catch_up`, even if it has no name. If anything else differs, a
-        schedule with the same name replaces the old one and drops its queued firing. An unnamed
-        schedule is added as a second one, and the host warns if both make the same call.
+        Setting a schedule again with the same expression, zone, method, arguments and `name` only
+        updates its `catch_up`, even if it has no name. Arguments are compared by type and content,
+        ignoring the order of sets and dicts. If anything else differs, a schedule with the same
+        name replaces the old one, whose missed times that have not run yet are reported as skipped.
+        An unnamed schedule is added as a second one, and the host warns if both make the same call.
 
         Deploying new code does not change a schedule, so keep the method under its old name until
         you have set the schedule again. A call that changes or cancels a schedule runs after any
@@ -652,10 +656,13 @@ class ActorContext(CallingContext):
             raise InvalidArguments(f"a timer for {method}: {error}") from None
         payload = self._group.pack_arguments(method, args)
         order = TimerOrder("", action, time_ms, every_ms, method, payload, cron, reading_ms)
+        if name is not None:
+            name = text("a timer's name", name)
+        if cron and not has_one_pickle(args):
+            order = self._match_schedule(order, name)
         with self._lock:
             if name is None:
                 name = order.default_name if cron else f"{self._invocation.id}+{self._bytes}"
-            name = text("a timer's name", name)
             upper_bound = (
                 len(self._invocation.active_timers) + len(self._timer_orders) + 1
             )  # cheap to compute
@@ -676,6 +683,16 @@ class ActorContext(CallingContext):
                 "it never fires. To create the actor again later, send it a message with delay_ms"
             )
         return name
+
+    def _match_schedule(self, order: TimerOrder, name: str | None) -> TimerOrder:
+        """Return a schedule with the pickle that the actor already uses for its arguments."""
+        if self._equal_schedules is None:
+            turn = self._invocation
+            stored = self._group.schedules
+            self._equal_schedules = EqualSchedules(stored, turn.actor_key, turn.active_timers)
+        if name is None:
+            return self._equal_schedules.match_unnamed(order, self._timer_orders.copy())
+        return self._equal_schedules.match_named(order, name)
 
     def _was_skipped(self, time_ms: int) -> bool:
         """Return whether `advance` has skipped past a time that is really still in the future.

@@ -340,6 +340,10 @@ class Feature:
 
     JOINABLE_RUNS: Final = 21
     """A start joins no run that is being cancelled, and can opt out of runs that have started."""
+    REPLACED_SCHEDULES: Final = 21
+    """A replaced schedule's missed times count as skipped, and a host can read one actor's
+    schedules.
+    """
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

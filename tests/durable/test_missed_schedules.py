@@ -105,6 +105,57 @@ def test_each_missed_time_runs_or_is_reported(island, jobs, cause, method, catch
     assert hours(timer_of(jobs).skipped) == [hour for hour in range(1, 6) if hour not in expected]
 
 
+@pytest.mark.parametrize("cause", ["downtime", "busy actor"])
+@pytest.mark.parametrize("method", ["record", "report"])
+@pytest.mark.parametrize("catch_up", [None, 0, 7])
+def test_a_replaced_schedule_reports_its_missed_times(
+    island, jobs, caplog, cause, method, catch_up
+):
+    options = {"name": "nightly", "catch_up": catch_up}
+    jobs["a"].schedule("0 2 * * *", method, **options)
+    if cause == "downtime":
+        jobs["a"].schedule.options(delay_ms=1).send("0 3 * * *", method, **options)
+        jobs["a"].occupy.start(MINUTE)
+        move_clock(island, 3 * DAY)
+    else:
+        jobs["a"].occupy.start(3 * DAY)
+        jobs["a"].schedule.send("0 3 * * *", method, **options)
+        island.advance(3 * DAY)
+    island.advance(HOUR)
+    skipped = timer_of(jobs).skipped
+    assert sorted([*jobs["a"].read(), *skipped]) == [START + 1.5 * HOUR + n * DAY for n in range(3)]
+    assert "2027-03-28 02:00 UTC because" in caplog.text
+    assert timer_of(jobs).due == START + 2.5 * HOUR + 3 * DAY
+
+
+def move_to_noon(job):
+    context().cron("0 12 * * *", "record", name="job")
+
+
+def test_a_migration_that_replaces_a_schedule_reports_its_missed_times(island, jobs):
+    jobs["a"].schedule(HOURLY, name="job", catch_up=7)
+    island.actors("jobs", Job, hosts=1, attempts=30, migrate=move_to_noon)
+    move_clock(island, 3 * HOUR)
+    assert not jobs["a"].read()
+    assert hours(timer_of(jobs).skipped) == [1, 2, 3]
+
+
+def test_a_schedule_that_is_replaced_in_time_reports_nothing(island, jobs, caplog):
+    jobs["a"].schedule(HOURLY, name="job")
+    island.advance(HOUR)
+    jobs["a"].schedule("0 9 * * *", name="job")
+    island.advance(HOUR)
+    assert not timer_of(jobs).skipped
+    assert "skipped" not in caplog.text
+
+
+def test_a_replacement_keeps_the_times_that_were_already_skipped(island, jobs):
+    jobs["a"].schedule(HOURLY, name="job", catch_up=0)
+    move_clock(island, 2 * HOUR)
+    jobs["a"].schedule("0 9 * * *", name="job")
+    assert hours(timer_of(jobs).skipped) == [1, 2]
+
+
 def test_a_long_gap_is_logged_and_its_end_is_listed(island, jobs, caplog):
     jobs["a"].schedule("* * * * *", name="poll")
     move_clock(island, 3_650 * DAY)

@@ -31,20 +31,21 @@ class TimerOrder(NamedTuple):
         if not self.cron:
             return self.every_ms > 0
         if Cron.unpack(self.cron).catch_up is None:
-            return self._digest()
-        return f"{self._digest()} {self.cron.decode()}"
+            return self.digest
+        return f"{self.digest} {self.cron.decode()}"
 
     @property
     def default_name(self) -> str:
         """The name of an unnamed schedule. Changing only its `catch_up` keeps the name."""
-        return f"cron-{self._digest()}"
+        return f"cron-{self.digest}"
 
     def changes_only_catch_up(self, active: ActiveTimer) -> bool:
         """Return whether this schedule differs from `active` only in `catch_up`."""
-        digest, _, _ = str(active.repeats).partition(" ")
-        return digest == self._digest() and active.repeats != self.repeats
+        return active.digest == self.digest and active.repeats != self.repeats
 
-    def _digest(self) -> str:
+    @property
+    def digest(self) -> str:
+        """The digest of a schedule's expression, zone and pickled call."""
         times = Cron.unpack(self.cron)._replace(catch_up=None).pack()
         call = repr((times, self.method)).encode() + self.payload
         return blake2b(call, digest_size=12).hexdigest()
@@ -54,11 +55,18 @@ class ActiveTimer(NamedTuple):
     """One of an actor's timers. Setting the same name again assigns a new `id`.
 
     For a schedule, `repeats` holds a digest of the expression and the call, because earlier
-    releases read only two fields.
+    releases read only two fields. A schedule's `payload` is not stored with its actor, and is empty
+    once the store has it.
     """
 
     id: int
     repeats: bool | str
+    payload: bytes = b""
+
+    @property
+    def digest(self) -> str:
+        """The `TimerOrder.digest` of a schedule; otherwise empty."""
+        return self.repeats.partition(" ")[0] if isinstance(self.repeats, str) else ""
 
     @property
     def catch_up_cron(self) -> bytes:

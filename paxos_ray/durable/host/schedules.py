@@ -11,7 +11,12 @@ from paxos_ray.durable.data.effects import ActiveTimer, FiredTimer, TimerOrder
 from paxos_ray.durable.data.missed_times import Plan
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.machines.actors.schema.cron_rows import Question, pack_times, scheduled_ms
+from paxos_ray.machines.actors.schema.cron_rows import (
+    Question,
+    Replacement,
+    pack_times,
+    scheduled_ms,
+)
 from paxos_ray.machines.actors.schema.rows import NEXT, SKIPPED, TimerRow
 
 
@@ -26,6 +31,12 @@ class Planner(Protocol):
 
     def report_outdated(self, key: str, name: str, packed: bytes, time_ms: int) -> None:
         """Warn that an outdated firing is dropped."""
+
+    def drop_missed(self, key: str, name: str, question: Question, after_ms: int) -> Sequence[int]:
+        """Report the times after `after_ms` that a replaced schedule missed. Returns the latest."""
+
+    def report_dropped(self, key: str, name: str, first_ms: int, last_ms: int) -> None:
+        """Warn that these times of a replaced schedule never run."""
 
     def check_duplicates(
         self, key: str, added: Sequence[TimerOrder], timers: Mapping[str, ActiveTimer]
@@ -45,8 +56,13 @@ class Schedules:
         if self._planner is None:
             return
         actor = turn.actor
-        fired_ms = scheduled_ms(self._store.group_id, turn.message_id)
         question = Question.unpack(turn.payload)
+        if (replacement := Replacement.in_id(self._store.group_id, turn.message_id)) is not None:
+            after_ms = replacement.after_ms
+            if times_ms := self._planner.drop_missed(actor.key, timer.name, question, after_ms):
+                self._record_skipped(actor, replacement.successor_id, times_ms)
+            return
+        fired_ms = scheduled_ms(self._store.group_id, turn.message_id)
         active = actor.timers.get(timer.name)
         if active is not None and active.id == timer.id:  # its `catch_up` may have just changed
             default = Cron.unpack(question.cron)._replace(catch_up=None).pack()
@@ -57,7 +73,7 @@ class Schedules:
         row = TimerRow(actor.slot.index, actor.key, timer.id, NEXT, plan.next_ms)
         self._store.batch(actor.slot).timers.append(row)
         if plan.skipped_ms:
-            self._record_skipped(actor, timer, plan.skipped_ms)
+            self._record_skipped(actor, timer.id, plan.skipped_ms)
 
     def is_outdated(self, turn: Turn, timer: FiredTimer) -> bool:
         """Return whether a firing is too late for its `catch_up`. Retries always run."""
@@ -73,10 +89,22 @@ class Schedules:
         time_ms = self._time_of(turn)
         packed = actor.timers[timer.name].catch_up_cron
         self._planner.report_outdated(actor.key, timer.name, packed, time_ms)
-        self._record_skipped(actor, timer, [time_ms])
+        self._record_skipped(actor, timer.id, [time_ms])
+
+    def note_withdrawn(self, turn: Turn, timer: FiredTimer) -> None:
+        """Record and report a firing that is dropped, if another schedule has replaced its own."""
+        successor = turn.actor.timers.get(timer.name)
+        if successor is None or not successor.digest or self._planner is None:
+            return
+        if (time_ms := scheduled_ms(self._store.group_id, turn.message_id)) is not None:
+            self._planner.report_dropped(turn.actor.key, timer.name, time_ms, time_ms)
+            self._record_skipped(turn.actor, successor.id, [time_ms])
 
     def note_orders(self, actor: Actor, orders: Sequence[TimerOrder]) -> None:
-        """Check the unnamed schedules that a turn added, once they are committed."""
+        """Once a turn's schedules are committed, free their payloads and check the unnamed ones."""
+        for order in orders:
+            if order.cron and (timer := actor.timers.get(order.name)) is not None:
+                actor.after_commits(partial(_free_payload, actor, order.name, timer.id))
         added = [order for order in orders if order.cron and order.name == order.default_name]
         if added and len(actor.timers) > 1 and self._planner is not None:
             check = partial(self._planner.check_duplicates, actor.key, added, actor.timers.copy())
@@ -87,6 +115,11 @@ class Schedules:
         assert time_ms is not None
         return time_ms
 
-    def _record_skipped(self, actor: Actor, timer: FiredTimer, times_ms: Sequence[int]) -> None:
-        row = TimerRow(actor.slot.index, actor.key, timer.id, SKIPPED, payload=pack_times(times_ms))
+    def _record_skipped(self, actor: Actor, id: int, times_ms: Sequence[int]) -> None:
+        row = TimerRow(actor.slot.index, actor.key, id, SKIPPED, payload=pack_times(times_ms))
         self._store.batch(actor.slot).timers.append(row)
+
+
+def _free_payload(actor: Actor, name: str, id: int) -> None:
+    if (timer := actor.timers.get(name)) is not None and timer.id == id:
+        actor.timers[name] = timer._replace(payload=b"")

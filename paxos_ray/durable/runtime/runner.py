@@ -30,6 +30,7 @@ from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.deployment_fields import Deployed
+from paxos_ray.durable.data.equal_schedules import StoredSchedules
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
 from paxos_ray.durable.host.slots import Actor, Turn
@@ -56,6 +57,7 @@ from paxos_ray.durable.runtime.state.pending_migrations import (
     PendingMigrations,
 )
 from paxos_ray.durable.runtime.state.storing import CACHE_SHARE, Instance, StateWriter
+from paxos_ray.durable.runtime.stored_schedules import ScheduleReader
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.state_pickling import reduce_slotted
 from paxos_ray.durable.states.writers import Writers
@@ -142,6 +144,9 @@ class Runner:
         self.planner = SchedulePlanner(client, name, self._notices)
 
         self.code = ActorClass(client, name, deployment, self._notices.warn)
+        self.schedules: StoredSchedules = ScheduleReader(
+            client, name, self.code, self._notices.warn
+        )
         self.application = self.code.application
         self.functions: Mapping[str, Callable[..., Any]] = self.code.functions
         self.package = self.code.cls.__module__.partition(".")[0]
@@ -362,6 +367,7 @@ class Runner:
         """
         is_changed = self.load(turn, instance)
         is_withdrawn = is_changed and context._withdraws_own_timer  # noqa: SLF001 - internal API
+        turn.is_withdrawn = is_withdrawn
         if is_withdrawn and turn.kind in STARTS:
             turn.cancel_start()
         return is_withdrawn

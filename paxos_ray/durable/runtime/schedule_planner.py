@@ -19,7 +19,7 @@ from paxos_ray.durable.data.missed_times import Plan
 from paxos_ray.durable.runtime.diagnostics.notices import Notices
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.answers import ListedTimer
-from paxos_ray.machines.actors.schema.cron_rows import Question
+from paxos_ray.machines.actors.schema.cron_rows import MAX_SKIPPED, Question
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import Deadline, spawn
@@ -67,6 +67,24 @@ class SchedulePlanner:
         """See `Planner`."""
         self._report_skipped(key, name, Cron.unpack(packed), time_ms, time_ms)
 
+    def drop_missed(self, key: str, name: str, question: Question, after_ms: int) -> Sequence[int]:
+        """See `Planner`."""
+        cron = Cron.unpack(question.cron)
+        try:
+            times_ms = missed_times.latest_times(cron, after_ms, question.after_ms, MAX_SKIPPED)
+        except InvalidArgument:  # a missing time zone, for which `plan` has raised an alarm
+            return ()
+        if times_ms:
+            self.report_dropped(key, name, cron.next_ms(after_ms), times_ms[-1])
+        return times_ms
+
+    def report_dropped(self, key: str, name: str, first_ms: int, last_ms: int) -> None:
+        """See `Planner`."""
+        self._warn(
+            f"the schedule {name!r} of {self._actor(key)} skipped "
+            f"{_format_times(first_ms, last_ms)} UTC because it was replaced before it caught up"
+        )
+
     def check_duplicates(
         self, key: str, added: Sequence[TimerOrder], timers: Mapping[str, ActiveTimer]
     ) -> None:
@@ -104,9 +122,7 @@ class SchedulePlanner:
                     return
 
     def _report_skipped(self, key: str, name: str, cron: Cron, first_ms: int, last_ms: int) -> None:
-        times = _format_time(first_ms)
-        if last_ms != first_ms:
-            times = f"all times from {times} to {_format_time(last_ms)}"
+        times = _format_times(first_ms, last_ms)
         advice = "To run missed times, pass catch_up= to cron"
         if cron.catch_up is not None:
             advice = f"It has catch_up={cron.catch_up}"
@@ -128,6 +144,11 @@ class SchedulePlanner:
         if self._warnings <= MAX_WARNINGS:
             with suppress(Exception):  # users can add filters and handlers
                 log.warning("%s", text)
+
+
+def _format_times(first_ms: int, last_ms: int) -> str:
+    first = _format_time(first_ms)
+    return first if last_ms == first_ms else f"all times from {first} to {_format_time(last_ms)}"
 
 
 def _format_time(time_ms: int) -> str:

@@ -138,6 +138,7 @@ class SimulatedRunner:
         self.functions = self.code.functions
         self.max_waiting = MAX_WAITING
         self.application: Any = None
+        self.schedules: Any = None  # no simulated method sets one
 
     def full(self) -> Mapping[str, int]:
         """Return an empty mapping, since no store is ever full."""

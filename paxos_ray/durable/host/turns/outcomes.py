@@ -217,17 +217,19 @@ class OutcomeRecorder:
             batch.timers.append(TimerRow(index, key, earlier.id, CATCH_UP, payload=cron))
             batch.size += _TURN_BYTES + len(cron)
             return
-        if earlier is not None:
-            batch.timers.append(TimerRow(index, key, earlier.id, CANCEL))
+        successor_id = 0
         if action != CANCEL:
             id = self._timer_id(actor.slot)
-            actor.timers[name] = ActiveTimer(id, order.repeats)
+            actor.timers[name] = ActiveTimer(id, order.repeats, payload if cron else b"")
             row = TimerRow(index, key, id, action, time_ms, every_ms, name, method, payload)
             batch.timers.append(row)
             if cron:
                 row = TimerRow(index, key, id, CRON, time_ms, reading_ms, payload=cron)
                 batch.timers.append(row)
+                successor_id = id
             batch.size += _TURN_BYTES + len(payload) + len(cron)
+        if earlier is not None:  # last, so that the store already has the successor
+            batch.timers.append(TimerRow(index, key, earlier.id, CANCEL, successor_id))
 
     def _timer_id(self, slot: Slot) -> int:
         """Return an ID that no owner of the slot has used. Each epoch belongs to only one host."""
@@ -299,11 +301,11 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
 
 
 def _pack_timers(timers: dict[str, ActiveTimer]) -> bytes:
-    plain = {name: tuple(timer) for name, timer in timers.items()}
+    plain = {name: (timer.id, timer.repeats) for name, timer in timers.items()}
     return pickle.dumps(plain, 5)
 
 
 def unpack_timers(packed: bytes) -> dict[str, ActiveTimer]:
     """Unpack an actor's timers from its `StoredState`."""
     plain = pickle.loads(packed) if packed else {}
-    return {name: ActiveTimer._make(fields) for name, fields in plain.items()}
+    return {name: ActiveTimer(*fields) for name, fields in plain.items()}

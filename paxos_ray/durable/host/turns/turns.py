@@ -228,6 +228,7 @@ class Turns:
         elif turn.keyed is not None and not turn.key_checked:
             self._reads.look_up_key(turn, turn.keyed)
         elif turn.timer is not None and _is_withdrawn(turn.timer, actor):
+            self._schedules.note_withdrawn(turn, turn.timer)
             self._skip(actor)
         elif turn.timer is not None and self._schedules.is_outdated(turn, turn.timer):
             self._schedules.note_outdated(turn, turn.timer)
@@ -525,6 +526,8 @@ class Turns:
         self.recorder.record(turn, outcome)
         if outcome.timers:
             self._schedules.note_orders(turn.actor, outcome.timers)
+            if turn.is_withdrawn and turn.timer is not None:
+                self._schedules.note_withdrawn(turn, turn.timer)
 
         # The outcome is now final and in its batch. Notify the components that depend on it.
         if turn.stream in self.placeholders.passed:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import Final
 
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
@@ -75,4 +76,12 @@ class InspectionMethods(StoreBase):
         """Return a page of one clock's `TimerCall`s, starting at the given actor and timer."""
         every_call = self._mail.timer_calls(is_wall_time, (key, id))
         calls, _, _ = take(every_call, lambda call: len(call.payload), LOAD_BYTES)
+        return plain(calls)
+
+    @since_level(Feature.REPLACED_SCHEDULES)
+    @query(key=TEXT, id=INTEGER)
+    def wall_timer_calls(self, key: str, id: int) -> list[Fields]:
+        """Return a page of one actor's wall-clock `TimerCall`s, starting at the given timer."""
+        own = takewhile(lambda call: call.key == key, self._mail.timer_calls(True, (key, id)))
+        calls, _, _ = take(own, lambda call: len(call.payload), LOAD_BYTES)
         return plain(calls)

@@ -22,6 +22,7 @@ TimerName = tuple[str, int]
 """An actor key and a timer ID. Delayed messages have negative IDs."""
 
 _MARK_IN_ID: Final = re.compile(r"[0-9a-f]*-at([0-9]{1,14})-[0-9]+-[0-9]+")
+_REPLACEMENT_IN_ID: Final = re.compile(r"[0-9a-f]*-after([0-9]+)-for([0-9]+)-[0-9]+-[0-9]+")
 
 
 class StoredCron(NamedTuple):
@@ -71,6 +72,28 @@ class Question(NamedTuple):
         """Deserialize the output of `pack`."""
         after_ms, _, cron = payload.partition(b" ")
         return cls(int(after_ms), cron)
+
+
+class Replacement(NamedTuple):
+    """Marks the last `Question` of a schedule that was replaced by the timer `successor_id`.
+
+    None of its times after `after_ms` has fired. The mark is part of the message ID, because hosts
+    on earlier releases must be able to parse the payload.
+    """
+
+    after_ms: int
+    successor_id: int
+
+    @property
+    def mark(self) -> str:
+        """The part of a message ID that encodes the replacement."""
+        return f"-after{self.after_ms}-for{self.successor_id}"
+
+    @classmethod
+    def in_id(cls, group_id: str, id: str) -> Self | None:
+        """Return the replacement encoded in a question's ID, if any."""
+        found = _REPLACEMENT_IN_ID.fullmatch(id, len(group_id))
+        return None if found is None else cls(*map(int, found.groups()))
 
 
 def mark_for(due_ms: int) -> str:

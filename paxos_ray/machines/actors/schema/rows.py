@@ -192,6 +192,11 @@ class TimerRow(NamedTuple):
     method: str = ""
     payload: bytes = b""
 
+    @property
+    def successor_id(self) -> int:
+        """For `CANCEL`, the ID of the schedule that replaces the timer, or 0."""
+        return self.time_ms
+
 
 class SentRow(NamedTuple):
     """A message that a method sent to the object or group `target`."""

@@ -8,13 +8,22 @@ A question is a message without a method, which hosts on earlier releases remove
 repeats it until it is answered, so a host that does not understand it cannot end the schedule.
 Since `Feature.MISSED_SCHEDULES`, the question's ID includes the last firing time. The owner can
 then tell which times were missed, and either respond with one of them or report them as skipped.
+
+Since `Feature.REPLACED_SCHEDULES`, a schedule that is replaced while it is behind sends a last
+question, so that the owner can report the times that will now never fire.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from paxos_ray.machines.actors.schema.cron_rows import PARKED_MS, Question, TimerName, mark_for
+from paxos_ray.machines.actors.schema.cron_rows import (
+    PARKED_MS,
+    Question,
+    Replacement,
+    TimerName,
+    mark_for,
+)
 from paxos_ray.machines.actors.schema.rows import CRON, Delivery, Mail, TimerRow
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.timer_history import CLOCK_TOLERANCE_MS, TimerHistories
@@ -91,6 +100,25 @@ class CronTimers:
         self._histories.note_question(name, after_ms, fired_ms)
         payload = Question(after_ms, self._crons[name].packed).pack()
         return Delivery(timer.name, "", len(payload), payload)
+
+    def hand_over(
+        self, context: Context, name: TimerName, successor_id: int
+    ) -> tuple[Delivery, Replacement] | None:
+        """Pass a schedule's skipped times to its successor. Returns its last question, if any."""
+        key, _ = name
+        if (cron := self.get(name)) is None or (key, successor_id) not in self._crons:
+            return None
+        if skipped := self._histories.get(name).skipped:
+            self._histories.note_skipped((key, successor_id), skipped)
+        timer = self._wall_timers[name]
+        # A parked timer has fired. If that firing has not run, its host reports it.
+        after_ms = timer.due % PARKED_MS if timer.due >= PARKED_MS else timer.due - 1
+        offset_ms, _ = context.clock or (0, b"")
+        now_ms = context.stamp + offset_ms
+        if not 0 <= after_ms < now_ms:
+            return None
+        payload = Question(now_ms, cron).pack()
+        return Delivery(timer.name, "", len(payload), payload), Replacement(after_ms, successor_id)
 
     def forget(self, name: TimerName) -> None:
         """Drop any cron state for a timer that was cancelled or replaced."""

@@ -247,6 +247,9 @@ class ActorMail:
         if order.action == CATCH_UP and context.level >= Feature.MISSED_SCHEDULES:
             self._cron.change_catch_up(name, order.payload)
             return
+        is_replaced = order.action == CANCEL and order.successor_id > 0
+        if is_replaced and context.level >= Feature.REPLACED_SCHEDULES:
+            self._hand_over(context, name, order.successor_id)
         self.cancel_timer(name)
         if order.action == CANCEL:
             return
@@ -261,6 +264,11 @@ class ActorMail:
         every_ms = order.every_ms if order.every_ms > 0 else None
         call = Delivery(order.name, order.method, len(order.payload), order.payload)
         timers.set(name, due, every_ms, *call)
+
+    def _hand_over(self, context: Context, name: TimerName, successor_id: int) -> None:
+        if (last := self._cron.hand_over(context, name, successor_id)) is not None:
+            question, replacement = last
+            self._fire(context, name, question, replacement.mark)
 
     def cancel_timer(self, name: TimerName) -> None:
         """Remove a timer, if it is set."""
