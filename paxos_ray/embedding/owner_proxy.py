@@ -124,7 +124,7 @@ class OwnerProxy(IslandServer):
         """Tell this owner and every later one that the group needs hosts."""
         if group not in self._used_groups:
             self._used_groups.add(group)
-            self._loop.call_soon_threadsafe(self.ask, "start_hosts", (group,), _ignore)
+            self._loop.call_soon_threadsafe(self._request_hosts, group)
             self._loop.call_soon_threadsafe(self._stages.add, group)
 
     # -- in the event loop --------------------------------------------------------------------
@@ -149,7 +149,7 @@ class OwnerProxy(IslandServer):
                 sessions = tuple(client.session.name for client in self.clients if client.session)
                 self.ask("adopt", sessions, _ignore)
                 for group in self._used_groups.copy():
-                    self.ask("start_hosts", (group,), _ignore)
+                    self._request_hosts(group)
                 self._send_queued()
                 self._stages.connect(self._line)
                 for client in self.clients:
@@ -161,6 +161,9 @@ class OwnerProxy(IslandServer):
                 self._forget_owner()
         except Exception as error:  # noqa: BLE001 - otherwise calls would wait forever
             self.fail(error)
+
+    def _request_hosts(self, group: str) -> None:
+        self.ask("start_hosts", (group,), _ignore)
 
     def _note_stage(self, group: str, stage: Stage) -> None:
         """Let timeouts explain that the owner has not started a group."""

@@ -137,13 +137,19 @@ class WorkerProxy(OwnerProxy):
         super()._note_stage(group, stage)
         if stage is Stage.EXPECTED:
             self.client.open_groups.discard(group)
-        else:
-            if stage is Stage.READY or group not in self.client.open_groups:
-                self._describe(group)
+        elif stage is Stage.READY or group not in self.client.open_groups:
+            self._describe(group)
             self.client.open_group(group)
+            self._request_hosts(group)
         outage = outages.get((self.client.link, group))
         if outage is not None and outage.is_overdue:
             self.client.interrupt_group(group, _no_quorum(outage))
+
+    @override
+    def _request_hosts(self, group: str) -> None:
+        # An earlier request would raise an alarm during a normal startup.
+        if group in self._used_groups and group in self.client.open_groups:
+            super()._request_hosts(group)
 
     @override
     def _is_overdue(self, since: float) -> bool:

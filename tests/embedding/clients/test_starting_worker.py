@@ -12,21 +12,23 @@ import pytest
 import paxos_ray
 from paxos_ray import NoQuorum, TimedOut
 from tests.released.installed import unpacked
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
 
 STARTING = "the worker of island 'shop' is still starting"
 
 
-def start_stuck_worker(shop, quiet_s=3600, first="pass", **options):
+def start_stuck_worker(shop, quiet_s=3600, setup_s=None, first="pass", **options):
     """Start a worker that deploys "orders" once the file "continue" exists.
 
-    After `quiet_s`, its island assumes that it has passed all its classes.
+    After `quiet_s`, its island assumes that it has passed all its classes. The first class may take
+    `setup_s` instead.
     """
     source = f"""
         from paxos_ray.embedding import group_starts
-        group_starts.QUIET_S = group_starts.MAX_IMPORT_S = {quiet_s}
+        group_starts.QUIET_S = {quiet_s}
+        group_starts.MAX_IMPORT_S = {setup_s or quiet_s}
         island = paxos_ray.embed("shop", storage="state", storage_sync=False, session_ms=3_600_000)
         {first}
         note(os.getpid())
@@ -109,9 +111,22 @@ def test_the_timeout_of_attach_ends_calls_that_need_the_group(shop, quiet_s):
     if quiet_s == 0:  # these need no host
         orders["eve"].add.send()
         assert orders["dan"].place.start(1).status().state == "queued"
+        until(lambda: "a client is waiting" in shop.output)
     shop.attach(timeout_s=SOON_S)
     (shop.folder / "continue").touch()
     assert orders["ann"].add() == 2
+
+
+def test_a_slow_setup_raises_no_alarm(shop):
+    shop.start_worker()
+    shop.stop_worker()
+    start_stuck_worker(shop, quiet_s=0, setup_s=3600)
+    pending = shop.attach().actors("orders")["ann"].add.remote()
+    with pytest.raises(TimedOut, match=STARTING):
+        pending.result(2)
+    (shop.folder / "continue").touch()
+    assert pending.result(SOON_S) == 1
+    assert "a client is waiting" not in shop.output
 
 
 def test_a_worker_that_freezes_while_starting_is_also_overdue(shop):
