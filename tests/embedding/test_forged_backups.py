@@ -143,6 +143,15 @@ def test_an_encrypted_value_is_not_inflated(embed, tmp_path, pattern):
             embed("copy", from_backup=url, secret=SECRET, decrypt_with=KEY.private)
 
 
+def test_a_description_is_not_parsed_into_countless_objects(tmp_path):
+    path = tmp_path / "backup"
+    save(path, str(path), ORIGIN, [b"state"], bytes)
+    padding = Random(0).randbytes(400_000).hex()  # keeps the compression ratio plausible
+    replace_member(path, "backup.json", f'[{"[]," * 500_000} "{padding}"]')
+    with little_memory():
+        assert "damaged" in str(verify(path).problems)
+
+
 def test_an_infinite_number_is_damage(tmp_path):
     path = tmp_path / "backup"
     save(path, str(path), ORIGIN, [b"state"], bytes)

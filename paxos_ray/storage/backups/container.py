@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -42,6 +43,8 @@ _MAX_SIGNATURE_BYTES = 1024
 
 _DESCRIPTION_BYTES = 1 << 20
 """Enough for a description without its lists of large values and public keys."""
+
+_LIST_ITEM = re.compile(rb'\n  "[0-9a-z-]{40,62}",')
 
 _MAX_LIST_RATIO = 4
 """How far those lists can be compressed: over a quarter of their bits are random."""
@@ -164,6 +167,8 @@ class Container:
         kind = self._kind
         try:
             self._text = self._read_description(self._description_limit())
+            if len(_LIST_ITEM.sub(b"", self._text)) > _DESCRIPTION_BYTES:
+                self.fail()  # other JSON can take twenty times its size in memory
             self.about: dict[str, Any] = json.loads(self._text)
             """The parsed description."""
             version = self.about["format"]
