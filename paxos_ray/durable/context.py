@@ -6,7 +6,6 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
-from hashlib import blake2b
 from itertools import islice
 from math import ceil
 from types import MethodType
@@ -15,7 +14,7 @@ from zoneinfo import ZoneInfo
 
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calling.context_base import CallingContext
+from paxos_ray.durable.calling.context_base import CallingContext, context_id, id_of_call
 from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.data.cron import Cron, drifts
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
@@ -204,7 +203,7 @@ class ActorContext(CallingContext):
         """
         keyed = self._invocation.keyed
         name = self._invocation.id if keyed is None else f"{self._group.id} {keyed.key}"
-        return blake2b(name.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()
+        return context_id(name)
 
     @property
     def attempt(self) -> int:
@@ -467,7 +466,7 @@ class ActorContext(CallingContext):
         with self._lock:
             count = self._ids.get(subject, 0) + 1
             self._ids[subject] = count
-        return blake2b(f"{self.call_id} {subject} {count}".encode(), digest_size=16).hexdigest()
+        return id_of_call(self.call_id, subject, count)
 
     def _is_of(self, island: IslandId, actor: ActorName | None) -> bool:
         own_name = self._group.name, self._invocation.actor_key

@@ -37,6 +37,7 @@ from paxos_ray.client.steps import origin_of_task, repeater_for
 from paxos_ray.client.tracing import API, trace
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingContext, calling_step, current_parent
+from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.descriptions import (
     about,
     about_query,
@@ -560,7 +561,7 @@ class ActorMethod(ObjectMethod):
             if caller.about and caller.about["methods"].get(self._method):  # it is a query
                 step._note_query(call.response)
             elif target is not None:
-                step._note_callee(island, step_rows.Callee(*target), call.response)
+                Dependency(island, step_rows.Callee(*target), step).begin(call.response)
         call.origin = context._note_call(island, target, call.response)
 
     # -- messages -------------------------------------------------------------------------------

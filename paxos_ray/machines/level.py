@@ -344,6 +344,8 @@ class Feature:
     """A replaced schedule's missed times count as skipped, and a host can read one actor's
     schedules.
     """
+    REFUSALS: Final = 21
+    """A journal records the refusals that failed an attempt, and the step then asks again."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

@@ -387,9 +387,14 @@ class ReportActivity(Request[tuple[Any, ...]], entry=HOST_ENTRY):
 
 
 class ReportWaits(Request[tuple[Any, ...]], entry=HOST_ENTRY):
-    """Asks a host for the plain `Awaited` of the actor with this encoded `key`."""
+    """Asks a host for the plain `Awaited` of the actor with this encoded `key`.
+
+    By default, the response lists only waits that can prove a deadlock. With `is_complete`, it also
+    lists waits for replies and output, and the waits of undo steps.
+    """
 
     key: str
+    is_complete: bool = False
 
 
 class ReadOrigin(Request[Origin], entry=STARTER_ENTRY):

@@ -5,14 +5,16 @@ from __future__ import annotations
 import pickle
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
 from paxos_ray import testing
+from paxos_ray.durable.workflows.client import asking
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released import groups
 from tests.released.installed import unpacked
-from tests.released.replies import FILE
+from tests.released.replies import FILE, STEPS_FILE
 from tests.support.soon import SOON_S
 
 pytestmark = [
@@ -38,6 +40,18 @@ with testing.island(replay=False) as island:
     sys.stdout.buffer.write(groups["save"](island, "desks"))
 """
 
+UNDO_ON_OLD_HOST = """
+import pickle, runpy, sys
+from paxos_ray import __version__, testing
+
+assert __version__ == "0.16.0"
+groups = runpy.run_path(sys.argv[1])
+with testing.island() as island:
+    desks = groups["adopt"](island, "desks", pickle.load(sys.stdin.buffer))
+    island.kill_hosts()
+    print(desks.run("e", "r").result(90))
+"""
+
 
 def test_stored_requests_are_answered():
     with testing.island() as island:
@@ -49,6 +63,33 @@ def test_stored_requests_are_answered():
             event for event in run.history().events if event.kind in ("reply", "failed request")
         ]
         assert [event.value for event in answers] == ["first", "ValueError: second", 3, 4]
+
+
+def test_a_stored_refusal_is_asked_again_and_a_stored_undo_waits_for_its_reply(monkeypatch):
+    request_key = Mock(wraps=asking.request_key)
+    monkeypatch.setattr(asking, "request_key", request_key)
+    with testing.island() as island:
+        desks = groups.adopt(island, "desks", pickle.loads(STEPS_FILE.read_bytes()))
+        desks.run("d", "r").retry()
+        assert desks.run("d", "r").result(SOON_S) == "at last"
+        # The file omits the island's keys, so check that the step avoided the refused one.
+        _, _, refusals = request_key.call_args.args
+        assert len(refusals) == 1
+        island.kill_hosts()
+        island.advance(0)
+        assert (
+            "follows a request to the run 'r' of desks['a']"
+            in desks.run("e", "r").status().waits_for
+        )
+        desks.run("a", "r").signal("go")
+        desks.run("a", "r").signal("close")
+        assert desks.run("e", "r").result(SOON_S) == "undone"
+
+
+def test_a_host_of_the_previous_release_does_not_wait_for_a_stored_request():
+    command = [sys.executable, "-c", UNDO_ON_OLD_HOST, groups.__file__]
+    saved = STEPS_FILE.read_bytes()
+    assert subprocess.check_output(command, input=saved, cwd=unpacked("0.16.0")) == b"undone\n"
 
 
 def test_an_old_host_passes_a_request_on_unread():

@@ -26,6 +26,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver, value_for
 from paxos_ray.client.steps import current_step, task_of_step, waiting_writes
 from paxos_ray.durable.calling.context_base import CallingContext
+from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.parked_calls import ParkedCalls
@@ -48,6 +49,7 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import step_erased
 from paxos_ray.machines.pickling.applications import Application
@@ -329,10 +331,10 @@ class ActorCaller:
                 return await ended_run(self._client, *name)
             except NoQuorum as error:  # the caller may wait again
                 response.interrupt(error)
-        run = await taken_run(self._client, name, response.step)
+        dependency = Dependency(self._client.island_id, Callee(*name), response.step)
+        run = await taken_run(self._client, dependency)
         if run.state == FAILED:
-            if (children := response.step._failed_children_on(self._client.island_id)) is not None:
-                children.note(name, response)
+            dependency.note_error(response)
         return run
 
     def _read_large(self, response: Response[Any], reply: bytes) -> Any:

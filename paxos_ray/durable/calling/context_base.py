@@ -17,8 +17,9 @@ Stores on those islands do not know the calling actor, so it has no holder, pare
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import Future
+from hashlib import blake2b
 from typing import Any, Final, Protocol
 
 from paxos_ray.client.home import IslandId
@@ -30,11 +31,11 @@ from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.sending import Call
-from paxos_ray.machines.actors.calls import Change
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class CallingContext(HandleContext):
@@ -128,11 +129,11 @@ class CallingContext(HandleContext):
 class FailedRuns(Protocol):
     """The failed runs that a step attempt has waited for. See `FailedChildren`."""
 
-    def retrying(self, run: RunName, /) -> Change[bool]:
-        """Return the operation to send before the attempt receives a run's error.
+    parent: Fields
+    """The attempt's run, as a plain `Parent`."""
 
-        The operation's result indicates whether the store retried the run instead.
-        """
+    def note_kinship(self, run: RunName, is_child: bool, /) -> None:
+        """Record whether another attempt could retry a failed run."""
 
     def note(self, run: RunName, response: Response[Any], /) -> None:
         """Record that the attempt is receiving a run's error."""
@@ -157,6 +158,10 @@ class CallingStep(CallingContext):
         """
         raise NotImplementedError
 
+    def _refusals(self) -> Collection[str]:
+        """Return the step's `Step.refusals`."""
+        raise NotImplementedError
+
     def _keeps_waiting(self) -> bool:
         """Return whether a call should keep waiting through an outage instead of raising."""
         raise NotImplementedError
@@ -177,18 +182,23 @@ class CallingStep(CallingContext):
         raise NotImplementedError
 
     # -- work that the step waits for -----------------------------------------------------------
+    # Only `Dependency` calls these, except for `_note_query`.
 
     def _note_callee(
         self, island: IslandId, callee: Callee, call: Response[Any] | None = None
     ) -> None:
-        """Record that the attempt is waiting for a run, or for the actor call `call`.
+        """Record that the attempt is waiting for a run, a request or the actor call `call`.
 
         The callee keeps running if the attempt is abandoned, so the step's undo must wait for it.
         """
         raise NotImplementedError
 
     def _note_ended(self, callee: Callee) -> None:
-        """Record that a run passed to `_note_callee` has completed."""
+        """Record that a run or request passed to `_note_callee` has completed."""
+        raise NotImplementedError
+
+    def _note_refusal(self, idempotency_key: str, error: Exception) -> None:
+        """Record that the attempt is receiving the refusal of a request, on any island."""
         raise NotImplementedError
 
     def _note_query(self, response: Response[Any]) -> None:
@@ -224,6 +234,16 @@ def current_parent(island: IslandId) -> Parent | None:
     """Return the run whose method or step is executing, as a parent for runs on this island."""
     context = current_context.get()
     return context._parent_on(island) if isinstance(context, CallingContext) else None
+
+
+def context_id(name: str) -> str:
+    """Return the `call_id` of the context whose invocation has this name."""
+    return blake2b(name.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()
+
+
+def id_of_call(context_id: str, subject: str, count: int) -> str:
+    """Return the ID for call number `count` among a context's calls with the digest `subject`."""
+    return blake2b(f"{context_id} {subject} {count}".encode(), digest_size=16).hexdigest()
 
 
 def with_run_id(start: Call, id: str) -> Call:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -20,9 +21,17 @@ from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.large_values import Loan, lend_arguments
 from paxos_ray.handles.messages import TIMEOUT_S
-from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Query, level_of
+from paxos_ray.machines.actors.calls import (
+    AsyncStoreReader,
+    Change,
+    Query,
+    StoreCall,
+    is_change,
+    level_of,
+)
 from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.values.checks import Duration
+from paxos_ray.wire.errors import OutcomeUnknown
 
 T = TypeVar("T")
 
@@ -64,6 +73,13 @@ class Waiter:
         Waits up to `limit_s` for capacity, and up to `limit_s` again for the result.
         """
         return await self.result(await self._write(operation, limit_s), limit_s)
+
+    async def call_until_answered(self, call: StoreCall[T]) -> T:
+        """Run a query or an idempotent change, retrying if the session ends in the meantime."""
+        send: Callable[[Any], Awaitable[T]] = self.write if is_change(call) else self.ask
+        while True:
+            with suppress(OutcomeUnknown):
+                return await send(call)
 
     async def result(self, response: Response[T], limit_s: float | None) -> T:
         """See `Response.result`."""

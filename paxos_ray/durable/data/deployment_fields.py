@@ -174,6 +174,8 @@ class Deployed(Deployment, _Identity):
     """Set by a host for a detached step's process if the run has an `ImportGuard`."""
     tenant: NotRequired[str]
     """The tenant of a detached step's run, for the log records of its process."""
+    refusals: NotRequired[frozenset[str]]
+    """A detached step's `Step.refusals`."""
     trace_header: NotRequired[str]
     """The span of a detached step if its run is traced. See `tracing.to_header`."""
 

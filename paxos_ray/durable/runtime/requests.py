@@ -14,7 +14,7 @@ def host_handlers(service: HostService) -> Handlers:
     """Return the handlers for a host on Ray or in a thread. They work in any event loop."""
 
     async def report_waits(request: ReportWaits) -> Fields:
-        waits = service.fresh_waits(request.key)
+        waits = service.fresh_waits(request.key, request.is_complete)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waits, shared_loop()))
 
     return Handlers(

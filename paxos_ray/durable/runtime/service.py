@@ -45,6 +45,7 @@ from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.runtime.replay.earlier_code import IMPORT_WAIT_S, EarlierCode
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import StepProcesses
+from paxos_ray.durable.runtime.steps.callee_waits import all_targets
 from paxos_ray.durable.runtime.steps.step_runner import StepRunner
 from paxos_ray.durable.runtime.stop_guard import StopGuard
 from paxos_ray.durable.runtime.workers import Lane, Workers
@@ -255,10 +256,13 @@ class HostService:
         context = None if turn is None else self._runner.running.get(turn)
         return Awaited("", []) if context is None else context._current_wait()
 
-    async def fresh_waits(self, key: str) -> Fields:
-        """Return `waits_for` as plain fields, after refreshing detached steps' reports."""
+    async def fresh_waits(self, key: str, is_complete: bool = False) -> Fields:
+        """Respond to `ReportWaits`, after refreshing detached steps' reports."""
         await refresh(self._attempts_of(key))
-        return self.waits_for(key).plain()
+        waits = self.waits_for(key)
+        if is_complete and (attempts := self._attempts_of(key)):
+            waits = waits._replace(targets=await all_targets(self._client, self._name, attempts))
+        return waits.plain()
 
     def note_waits(self, name: Fields, targets: list[Fields]) -> bool:
         """Record a report from the process with this `AttemptName`. See `process_waits`."""

@@ -5,13 +5,15 @@ idempotency key derived from the step's `call_id`, a digest of the call, and the
 calls that the attempt has already made. A later attempt that makes the same calls gets the same
 keys, and thus the same results.
 
-The context also tracks the attempt's *callees*: the runs and actors that it waits for. Hosts use
-them to detect actors that wait for each other, and to make an undo wait for unfinished work.
+The context also tracks the attempt's *callees*: the runs, requests and actors that it waits for.
+Hosts use them to detect actors that wait for each other, and to make an undo wait for unfinished
+work.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -145,6 +147,9 @@ class StepCalls(ContextOfRun, CallingStep):
             with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )
 
+    def _refusals(self) -> Collection[str]:
+        return self._attempt.step.refusals
+
     def _step_holder_on(self, island: IslandId) -> str:
         of_run = self._holder_on(island)
         return of_run + self._attempt.step.tag if of_run else ""
@@ -232,6 +237,10 @@ class StepCalls(ContextOfRun, CallingStep):
 
     def _note_ended(self, callee: Callee) -> None:
         self._attempt.callees.pop(callee, None)
+
+    def _note_refusal(self, idempotency_key: str, error: Exception) -> None:
+        if (failures := self._failed_children_on(self._group.island_id)) is not None:
+            failures.note_refusal(idempotency_key, error)
 
     def _note_query(self, response: Response[Any]) -> None:
         self._queries.add(response)

@@ -136,6 +136,8 @@ class Entry(NamedTuple):
         replies: The requests answered in response, for the history. Each item holds the request ID,
             the pickled reply if it is small, and the error passed to `fail`. Replays use `sent`.
         defaults: In a start entry, the pickled defaults of omitted arguments; see `run_defaults`.
+        refusals: The tags of the idempotency keys of the requests whose refusal made the attempt
+            fail.
     """
 
     kind: str
@@ -169,6 +171,7 @@ class Entry(NamedTuple):
     functions: tuple[tuple[str, tuple[PackedOrigin, ...]], ...] = ()
     replies: tuple[tuple[str, bytes, str], ...] = ()
     defaults: bytes = b""
+    refusals: tuple[str, ...] = ()
 
     def plain(self) -> tuple[object, ...]:
         """Return the fields as a tuple, omitting trailing empty ones from `labels` on."""

@@ -354,7 +354,9 @@ class Run(Identified, Generic[R]):
 
         The workflow receives it from `context().request(name)`. A request is ordered, stored and
         replayed as a signal is. Another workflow asks with `await step(run.ask, name, value)`.
-        Requests from steps get idempotency keys automatically.
+        Requests from steps get idempotency keys automatically. A step that fails with the error
+        from `RunRequest.fail` sends a new request when it runs again, unless you pass a key or the
+        step made further calls after the refusal.
 
         Args:
             name: The name that the workflow passes to `request`.
@@ -449,10 +451,12 @@ class Run(Identified, Generic[R]):
         - Steps cancelled by a timeout or a lost race.
         - Steps that are not cancelled. As in any `asyncio` program, these are the steps in `wait`,
           `as_completed` or `shield`, and the remaining steps after an error in `gather`.
-        - A child run, after the wait for it is cancelled. The wait itself ends immediately.
+        - A run or a reply, after the wait for it is cancelled. The wait itself ends immediately.
+          An undo does not wait for a reply from a run that is waiting for the undo's run.
 
-        Messages and run starts never wait, so use a step to undo work. A thread blocked in
-        `child.result()` delays cleanup, so wait with `step(child.result)` instead.
+        Nothing waits for a run that a step only started, signalled or followed. Messages and run
+        starts never wait, so use a step to undo work. A thread blocked in `child.result()` delays
+        cleanup, so wait with `step(child.result)` instead.
 
         #### Cancelling children
 
@@ -541,10 +545,11 @@ class Run(Identified, Generic[R]):
         A child that failed before the retry is also retried when a step next waits for it. However,
         a step that caught the child's error or made more calls after it receives the same error
         again, as does a Ray task that waits for the child. In those cases, retry the child first.
-        The same applies if a step waits for the child by polling or in a thread pool.
+        The same applies if a step waits for the child by polling or in a thread pool, and to a run
+        that this one joined or did not start.
 
         A parent has received a child's error once one of its steps has called the child, waited for
-        its result, or read its status or history. After that, neither a handler nor
+        its result or reply, or read its status or history. After that, neither a handler nor
         `paxos-ray runs retry` with a filter retries the child, and the child raises no alarm.
         Handlers and filters also skip the descendants of such a child or of a cancelled run, and
         runs that their parent started before an undo. Those runs do raise the alarm.
@@ -684,7 +689,8 @@ class Run(Identified, Generic[R]):
     def _asking(self, waiter: Waiter, name: str, timeout_s: Duration | None) -> Asking:
         from paxos_ray.durable.workflows.client.asking import Asking  # most programs never ask
 
-        return Asking(waiter, RunName(self.group, self._actor, self.id), self, name, timeout_s)
+        run = RunName(self.group, self._actor, self.id)
+        return Asking(waiter, run, self, self._owner, name, timeout_s)
 
     def _end_wait(self, timeout_s: Duration | None) -> EndWait:
         name = RunName(self.group, self._actor, self.id)

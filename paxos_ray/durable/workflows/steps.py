@@ -65,7 +65,7 @@ class Target(NamedTuple):
 
 
 Callees = dict[object, Callee]
-"""The runs and actors that an attempt is waiting for.
+"""The runs, requests and actors that an attempt is waiting for.
 
 Their work continues if the attempt is stopped, so an undo step must wait for them. Each key is the
 call's response. A callee with no response in this host, such as after a replay, is its own key.
@@ -154,6 +154,8 @@ class Step:
     first_arguments: FirstArguments | None = None
     redone: int = 0
     """Nonzero if a retry rewound the run to repeat this step's work; see `History.redone`."""
+    refusals: frozenset[str] = frozenset()
+    """The `Entry.refusals` of the step's failed attempts. These requests get new keys."""
     resuming: int = -1
     """The number of the attempt that replaces one that was lost with its host. See `PermitRow`."""
     notes_start: bool = False
@@ -180,6 +182,12 @@ class Step:
     def tag(self) -> str:
         """The step's name in the store, for its keys, its checkpoint and its processes."""
         return tag_of_step(self.seed, self.key, self.redone)
+
+    def invocation_id(self, run_call_id: str) -> str:
+        """Return the name from which all attempts derive their `call_id`."""
+        id = f"{run_call_id} {self.key}"
+        # The work of a redone step may have been undone, so it must not count as a repetition.
+        return f"{id} {self.redone}" if self.redone else id
 
     @property
     def blocks(self) -> bool:
@@ -292,7 +300,7 @@ class Attempt:
     keys: StepKeys = field(default_factory=StepKeys)
     """The idempotency keys assigned to the attempt's calls."""
     failed_children: Any = None
-    """A `FailedChildren`, once the attempt has waited for a failed run."""
+    """A `FailedChildren`, once the attempt has found a failed run or a refusal."""
     result: Any = None
     """A `FreshValue`, if the result was stored as a large value."""
     retry_after_ms: int | None = None

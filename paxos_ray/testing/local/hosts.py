@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Container, Mapping
 from functools import partial
@@ -11,13 +12,13 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.runtime.steps.callee_waits import GONE, is_circular
 from paxos_ray.local.hosts import UNSETTLED_POLL_INTERVAL_S, LocalHosts
 from paxos_ray.machines.actors.calls import Query, Store, query_of
 from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import report_error
-from paxos_ray.machines.errors import UnknownObject, UnknownRun
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
 from paxos_ray.testing.local.child_runs import wait_for_runs
@@ -102,9 +103,9 @@ class WatchedHosts(LocalHosts):
     def _is_settled(self, client: Client, hanging: Container[str]) -> bool:
         top = self._server.top
         # An undo can start or stop waiting between two checks.
-        if self._has_undo_to_begin() or (steps := self._steps_if_idle()) is None:
+        if self._has_undo_to_begin(client) or (steps := self._steps_if_idle()) is None:
             return False
-        if self._has_undo_to_begin():
+        if self._has_undo_to_begin(client):
             return False
         busy = (each for each in steps if not each.awaited_callee)
         if awaited := [each for each in busy if each.method not in hanging or not _runs(each)]:
@@ -117,21 +118,30 @@ class WatchedHosts(LocalHosts):
                 return False
         return top == self._server.top
 
-    def _has_undo_to_begin(self) -> bool:
-        """Return whether an undo has yet to notice that the run it awaits has finished."""
+    def _has_undo_to_begin(self, client: Client) -> bool:
+        """Return whether an undo has yet to notice that it can stop waiting for a callee."""
         for service in self._services.values():
-            for callee in service.callees_of_undos():
+            for undo in service.following_undos():
+                callee = undo.awaited_callee
                 if callee is None:
                     if "detached" not in self._groups().get(service.name, ()):
                         return True
                 elif callee.run_id and self._has_ended(callee):
                     return True
+                elif callee.request_key:
+                    check = is_circular(client, service.name, undo, callee)
+                    if asyncio.run_coroutine_threadsafe(check, shared_loop()).result():
+                        return True
         return False
 
-    def _has_ended(self, run: Callee) -> bool:
+    def _has_ended(self, callee: Callee) -> bool:
+        group, key, id = callee.run
         try:
-            fields = self._read(query_of(run.group, Store.run, run.key, run.run_id, False))
-        except (UnknownRun, UnknownObject):
+            if callee.request_key:
+                query = query_of(group, Store.request_reply, key, id, callee.request_key)
+                return isinstance(self._read(query), bytes)
+            fields = self._read(query_of(group, Store.run, key, id, False))
+        except GONE:
             return True
         return RunRecord._make(fields).state in ENDED
 

@@ -22,7 +22,6 @@ from paxos_ray.durable.workflows.journal import PROGRESS, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.local.hosts import disconnect
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.process_changes import Hold
 from paxos_ray.testing.local.plan import Plan
@@ -98,11 +97,11 @@ class LocalService(HostService):
             under_way = [*steps.running, *steps.reading_callees, *steps.stopped.awaited()]
             return under_way if is_idle else None
 
-    def callees_of_undos(self) -> list[Callee | None]:
-        """Return each waiting undo's callee, or None if it waits only for processes."""
+    def following_undos(self) -> list[Attempt]:
+        """Return the undos that are waiting for callees or processes."""
         with self._lock:
             undos = self.host.turns.runs.steps.behind_callees
-            return [each.awaited_callee for each in undos if each.is_following and not each.is_over]
+            return [each for each in undos if each.is_following and not each.is_over]
 
     def awaits_hint(self, name: ActorName, depth: int) -> bool:
         """Return whether the host owns this actor and has yet to hurry it at this depth."""

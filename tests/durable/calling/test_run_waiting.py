@@ -5,6 +5,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from paxos_ray.client.home import IslandId
+from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.data.protocol import decode_reply
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -21,6 +23,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RunRecord,
     topic,
 )
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.level import LEVEL
 from paxos_ray.wire.errors import TimedOut
 from tests.durable.calling.copies import private_copy
@@ -178,25 +181,32 @@ def test_a_watch_stays_for_the_next_wait_and_ends_without_one(island, monkeypatc
     asyncio.run(main())
 
 
+def dependency(step=None):
+    return Dependency(IslandId("island"), Callee(*NAME), step)
+
+
 def test_the_store_learns_of_each_error_that_a_step_takes(island):
     island.answers["run"] = [record(FAILED), record(FAILED, changed_ms=7_000, payload=b"error")]
-    assert asyncio.run(run_waiting.reply_of(island.client, NAME, True, None)) == b"error"
+    assert asyncio.run(run_waiting.reply_of(island.client, NAME, dependency())) == b"error"
     assert island.asked.count(("take_error", "sa", "run", None)) == 2
 
 
 @pytest.mark.parametrize(("state", "is_for_step"), [(FAILED, False), (COMPLETED, True)])
 def test_it_learns_of_no_other_end(island, state, is_for_step):
     island.answers["run"] = [record(state)]
-    asyncio.run(run_waiting.reply_of(island.client, NAME, is_for_step, None))
+    asyncio.run(run_waiting.reply_of(island.client, NAME, dependency() if is_for_step else None))
     assert {method for method, *_ in island.asked} <= {"run", "deployment"}
 
 
 def test_a_step_has_its_failed_child_retried(island):
     step = Mock()
-    step._failed_children_on().retrying.return_value = "group", "actors.retry", ()
+    step._failed_children_on().parent = parent = "parents", "sp", "parent", False
     island.answers["run"] = [record(FAILED), record(COMPLETED)]
-    assert asyncio.run(run_waiting.taken_run(island.client, NAME, step)).state == COMPLETED
-    assert [each for each in island.asked if each[0] not in ("run", "deployment")] == [("retry",)]
+    assert asyncio.run(run_waiting.taken_run(island.client, dependency(step))).state == COMPLETED
+    assert [each for each in island.asked if each[0] not in ("run", "deployment")] == [
+        ("is_failed_child", parent, "sa", "run"),
+        ("retry_child", parent, "sa", "run"),
+    ]
 
 
 @pytest.mark.parametrize(

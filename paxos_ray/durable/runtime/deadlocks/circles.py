@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -40,15 +40,32 @@ async def find_circle(client: Client, start: ActorName, origins: Iterable[Origin
     `origins` lists where those calls came from. The result is empty if there is no cycle or a host
     does not respond.
     """
-    wanted = frozenset(origins)
+    return await _confirmed(partial(_search, client, start, frozenset(origins)))
+
+
+async def is_waiting_for(client: Client, waiting: ActorName, awaited: ActorName) -> bool:
+    """Return whether one actor's work waits in any way for another's, directly or indirectly.
+
+    The runs of an actor wait for its current run. Returns False if a host does not respond.
+    """
+
+    async def search() -> list[Origin]:
+        async with aclosing(follow_waits(client, [waiting], is_complete=True)) as waits:
+            async for path, targets in waits:
+                if awaited in targets:
+                    return path
+        return []
+
+    return waiting == awaited or bool(await _confirmed(search))
+
+
+async def _confirmed(search: Callable[[], Awaitable[list[Origin]]]) -> list[Origin]:
+    """Return the path that two consecutive searches find, or an empty list."""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
-            circle = await _search(client, start, wanted)
-            if not circle:
-                return []
+            path = await search()
             # Hosts respond at different times, so one search may link waits that never overlapped.
-            second_circle = await _search(client, start, wanted)
-            return circle if circle == second_circle else []
+            return path if path and path == await search() else []
     except Exception:  # noqa: BLE001 - the check is repeated later
         return []
 
@@ -88,19 +105,20 @@ class HostFinder:
 
 
 async def follow_waits(
-    client: Client, starts: Iterable[ActorName]
+    client: Client, starts: Iterable[ActorName], is_complete: bool = False
 ) -> AsyncGenerator[tuple[list[Origin], list[ActorName]], None]:
     """Search the wait-for graph breadth first.
 
     For each actor, yields the path of turns that leads to it, ending with its own turn, and the
-    actors that this turn is waiting for.
+    actors that this turn is waiting for. See `ReportWaits` for `is_complete`.
     """
     hosts = HostFinder(client)
     paths: dict[ActorName, list[Origin]] = {start: [] for start in starts}
     queue = deque(paths)
     while queue and len(paths) <= MAX_ACTORS:
         actor = queue.popleft()
-        turn_id, targets = Awaited.parse(await hosts.request(actor, ReportWaits(key=actor.key)))
+        request = ReportWaits(key=actor.key, is_complete=is_complete)
+        turn_id, targets = Awaited.parse(await hosts.request(actor, request))
         path = [*paths[actor], Origin(*actor, turn_id)]
         yield path, targets
         for target in targets:

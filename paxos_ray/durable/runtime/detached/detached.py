@@ -305,6 +305,7 @@ def _attempt_for(job: StepJob) -> Attempt:
     target = Target(name_in(job.step))
     step = Step(job.step, _refuse, target, StepOptions(), variables, no_future, **job.fields)
     step.tenant = job.deployment.get("tenant", "")
+    step.refusals = job.deployment.get("refusals", frozenset())
     return Attempt(step, name.number, _ActorStub(name.key), name.id, is_detached=True)
 
 

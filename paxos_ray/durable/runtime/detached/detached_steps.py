@@ -121,7 +121,7 @@ class DetachedSteps:
             attempt.reads_callees = True
         if attempt.reads_callees:
             await read_detached_callees(self._client, self._runner.name, attempt)
-        await await_callees(self._client, attempt)
+        await await_callees(self._client, self._runner, attempt)
         # For a detached attempt, `watch.outcome` waits for the earlier processes.
         if not attempt.is_detached and not attempt.reads_callees:
             await watch.await_processes()
@@ -172,6 +172,8 @@ class DetachedSteps:
             deployment = {**deployment, "guards_imports": True}
         if step.tenant:
             deployment = {**deployment, "tenant": step.tenant}
+        if step.refusals:
+            deployment = {**deployment, "refusals": step.refusals}
         if attempt.span is not None:
             deployment = {**deployment, "trace_header": to_header(attempt.span.parent)}
         return StepJob(runner.name, deployment, name, step.key, call, run.call_id, fields)

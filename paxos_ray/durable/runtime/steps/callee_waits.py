@@ -1,83 +1,167 @@
-"""Makes an undo wait for runs and calls that earlier steps abandoned (rule "undo waits")."""
+"""Makes an undo wait for the runs, requests and calls that earlier steps abandoned.
+
+This is part of the rule "undo waits". An asked run may itself be waiting for the run that asked it,
+as when a child asks its parent. The reply would then never come, so the undo starts with a warning.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.caller import ActorCaller
-from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.pending_calls import Call
 from paxos_ray.durable.calling.port import ask_island
-from paxos_ray.durable.calling.run_waiting import taken_run
-from paxos_ray.durable.data.protocol import BARRIER
+from paxos_ray.durable.calling.run_waiting import reply_to_request, taken_reply, taken_run
+from paxos_ray.durable.data.protocol import BARRIER, ActorName
+from paxos_ray.durable.runtime.deadlocks.circles import is_waiting_for
+from paxos_ray.durable.runtime.detached.process_waits import targets_of
+from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
-from paxos_ray.machines.errors import UnknownObject, UnknownRun
+from paxos_ray.machines.errors import ActorErased, UnknownObject, UnknownRun, WrongRunState
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.retry import spawn
+from paxos_ray.retry import Backoff, spawn
+from paxos_ray.wire.errors import PaxosError
+
+GONE: Final = UnknownRun, UnknownObject, WrongRunState, ActorErased
+"""The errors that mean that a callee will do no more work."""
 
 _CHECK_INTERVAL_S: Final = 0.5  # polled: no event signals that the undo was stopped or released
+_SEARCH_BACKOFF_S: Final = (0.2, 5.0)
+
+_CIRCULAR_WARNING: Final = (
+    "starts its undo {} although {} is unanswered, because that run is waiting for this one. It "
+    "may still handle the request after the undo. To prevent that, have it read requests in a "
+    "separate task"
+)
 
 
 async def read_detached_callees(client: Client, group: str, undo: Attempt) -> None:
     """Add the callees that detached attempts abandoned to `undo.awaited`."""
     callees = undo.detached_callees
     assert callees is not None
+    async for row, is_given_up in _stored_callees(client, group, undo):
+        if is_given_up and row not in callees.seen:
+            callees.seen.add(row)
+            callees.open[row] = row.callee
+
+
+async def all_targets(client: Client, group: str, attempts: list[Attempt]) -> list[ActorName]:
+    """Return the actors whose runs must make progress before one run's attempts can end."""
+    targets: list[ActorName] = []
+    for attempt in attempts:
+        context = attempt.context
+        targets += targets_of(attempt) if context is None else context._awaited_runs()  # noqa: SLF001
+        if (callee := attempt.awaited_callee) is not None:
+            targets.append(ActorName(callee.group, callee.key))
+    if detached := [attempt for attempt in attempts if attempt.is_detached]:
+        async for row, is_given_up in _stored_callees(client, group, detached[0]):
+            if row.callee.request_key and not is_given_up:
+                targets.append(ActorName(row.callee_group, row.callee_key))
+    return targets
+
+
+async def _stored_callees(
+    client: Client, group: str, attempt: Attempt
+) -> AsyncIterator[tuple[StepCallee, bool]]:
+    """Yield the `ActorSteps.callees` of an attempt's run."""
     after: list[Fields] = []
     while True:
-        query = query_of(group, Store.step_callees, undo.actor.key, undo.run_id, after)
+        query = query_of(group, Store.step_callees, attempt.actor.key, attempt.run_id, after)
         page = await ask_island(client, query)
         if not page:
             return
         for fields, is_given_up in page:
-            row = StepCallee._make(fields)
-            if is_given_up and row not in callees.seen:
-                callees.seen.add(row)
-                callees.open[row] = Callee(row.callee_group, row.callee_key, row.callee_run_id)
+            yield StepCallee._make(fields), is_given_up
             after = [fields]
 
 
-async def await_callees(client: Client, undo: Attempt) -> None:
+async def await_callees(client: Client, runner: Runner, undo: Attempt) -> None:
     """Wait until the callees in `undo.awaited` finish or the undo is stopped."""
     for callees in undo.awaited:
         for wait, callee in callees.copy().items():
             if wait not in callees:  # another undo already saw it finish
                 continue
-            ending = spawn(_end_of(client, wait, callee))
+            owner = Parent(runner.name, undo.actor.key, undo.run_id, is_cleanup=True)
+            tasks = [
+                spawn(_end_of(client, wait, Dependency(client.island_id, callee, None, owner)))
+            ]
+            if callee.request_key:
+                tasks.append(spawn(_until_circular(client, runner, undo, callee)))
             try:
-                while wait in callees and not ending.done():
+                done: set[asyncio.Task[Exception | None]] = set()
+                while wait in callees and not done:
                     if undo.is_over or client.closed:
                         return
-                    await asyncio.wait([ending], timeout=_CHECK_INTERVAL_S)
-                if ending.done() and (error := ending.result()) is not None:
-                    raise error
+                    done, _ = await asyncio.wait(
+                        tasks, timeout=_CHECK_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
+                    )
+                for task in done:
+                    if (error := task.result()) is not None:
+                        raise error
             finally:
-                ending.cancel()
+                for task in tasks:
+                    task.cancel()
             callees.pop(wait, None)
 
 
-async def _end_of(client: Client, wait: object, callee: Callee) -> Exception | None:
+async def _end_of(client: Client, wait: object, dependency: Dependency) -> Exception | None:
     """Wait for a callee to finish. Returns an error if that cannot be confirmed."""
     if isinstance(wait, Response):
         with suppress(Exception):  # the call itself failed
             await wait
         return None
+    callee = dependency.callee
     try:
-        if callee.run_id:
-            await taken_run(client, RunName(*callee))
+        if callee.request_key:
+            await _await_reply(client, dependency)
+        elif callee.run_id:
+            await taken_run(client, dependency)
         else:  # an earlier host made the call, so wait behind it in the actor's queue
             client.flow_control.force(CALL_BYTES)
             response = Response[None](CALL_BYTES)
             ActorCaller.of(client, callee.group).add(Call(callee.key, BARRIER, b"", response))
             await response
-    except (UnknownRun, UnknownObject):
+    except GONE:
         pass
     except Exception as error:  # noqa: BLE001 - it is raised in the other task
         return error
     return None
+
+
+async def _await_reply(client: Client, dependency: Dependency) -> None:
+    send = partial(ask_island, client)
+    # The request may still be in flight. A read could overtake it, but this write cannot.
+    await dependency.take_failure_if_parent(send)
+    read = partial(reply_to_request, client, dependency.run, dependency.callee.request_key)
+    await taken_reply(dependency, send, read)
+
+
+async def is_circular(client: Client, group: str, undo: Attempt, request: Callee) -> bool:
+    """Return whether the run that must answer a request is waiting for the undo's run."""
+    asked = ActorName(request.group, request.key)
+    return await is_waiting_for(client, asked, ActorName(group, undo.actor.key))
+
+
+async def _until_circular(client: Client, runner: Runner, undo: Attempt, request: Callee) -> None:
+    """Wait until `is_circular` is true for an unanswered request, and then log a warning."""
+    group, key, id = request.run
+    query = query_of(group, Store.request_reply, key, id, request.request_key)
+    backoff = Backoff(*_SEARCH_BACKOFF_S)
+    while True:
+        await asyncio.sleep(backoff.next_s())
+        if await is_circular(client, runner.name, undo, request):
+            with suppress(PaxosError):  # the other task handles a request that has ended
+                if not isinstance(await ask_island(client, query), bytes):
+                    break
+    runner.report_mistake(undo.actor.key, undo.run_id, _CIRCULAR_WARNING, undo.method, request)

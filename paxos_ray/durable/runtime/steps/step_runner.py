@@ -178,9 +178,7 @@ class StepRunner:
         if isinstance(run, RunContext):
             runner = cast(Runner, run._group)  # noqa: SLF001 - internal API
         step = attempt.step
-        id = f"{run.call_id} {step.key}"
-        if step.redone:  # its work may have been undone, so it must not count as a repetition
-            id += f" {step.redone}"
+        id = step.invocation_id(run.call_id)
         invocation = DetachedInvocation(attempt.actor.key, id, attempts=step.failures)
         attempt.context = StepContext(runner, invocation, run.run_id, attempt, self._report)
         attempt.context._changed_calls = self._changed_calls  # noqa: SLF001 - internal API

@@ -36,6 +36,7 @@ class StepAttempts:
         """The number of journaled attempts for each step that replay has not yet reached."""
         self._taken_back: Mapping[str, int] = {}  # see `History`
         self._redone: Mapping[str, int] = {}  # see `History`
+        self._refusals: Mapping[str, set[str]] = {}  # see `History`
         self._with_output: set[str] = set()  # steps whose last attempt emitted output
         self._with_checkpoint: set[str] = set()  # steps that saved a checkpoint in a host
         self._ever_detached: set[str] = set()  # see `History`
@@ -46,6 +47,7 @@ class StepAttempts:
         self.recorded = dict(history.attempts)
         self._taken_back = history.taken_back
         self._redone = history.redone
+        self._refusals = history.refusals
         self._with_output = history.with_output
         self._with_checkpoint = history.with_checkpoint
         self._ever_detached = history.ever_detached
@@ -55,6 +57,8 @@ class StepAttempts:
         """Restore the attempt counts of a step that the method just called."""
         step.begun = self.recorded.pop(step.key, 0)
         step.redone = self._redone.get(step.key, 0)
+        if step.key in self._refusals:
+            step.refusals = frozenset(self._refusals[step.key])
         step.is_new = step.begun == self._taken_back.get(step.key, 0)
 
     def begin(self, step: Step, effects: Effects) -> Attempt:
@@ -130,6 +134,7 @@ class StepAttempts:
             return entry
         if entry.kind in (journal.ERROR, journal.FAILED_ATTEMPT):
             self._undos.give_up(attempt)
+            step.refusals = step.refusals.union(entry.refusals)
         if entry.kind == journal.FAILED_ATTEMPT:
             return entry._replace(due_ms=_next_attempt_ms(entry, attempt, now_ms))
         self._forget_deaths(step, effects)

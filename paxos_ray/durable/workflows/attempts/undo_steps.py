@@ -10,10 +10,16 @@ from contextlib import suppress
 from itertools import starmap, takewhile
 from typing import Any
 
+from paxos_ray.durable.calling.context_base import context_id, id_of_call
+from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.durable.workflows.client.request_names import request_key
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, Callees, Step
+from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
+from paxos_ray.machines.actors.schema.holders import with_holder
 from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.step_rows import Callee
+from paxos_ray.machines.context import current_context
 from paxos_ray.wire.errors import PaxosError
 
 
@@ -97,10 +103,26 @@ def _only_callee(attempt: Attempt) -> Callee | None:
     function: Any = getattr(step.call, "func", step.call)
     owner = getattr(function, "__self__", function)
     if isinstance(owner, Run):
-        if getattr(function, "__func__", None) in (Run.ask, Run.ask_async):
-            return None  # an undo must not wait for the target run, which may never end
-        return Callee(owner.group, encode_key(owner.key), owner.id)
+        run = Callee(owner.group, encode_key(owner.key), owner.id)
+        is_request = getattr(function, "__func__", None) in (Run.ask, Run.ask_async)
+        return _only_request(step, run) if is_request else run
     with suppress(PaxosError):
         if step.target.actor and function is owner and not owner._is_query:  # noqa: SLF001
             return Callee(owner._object, step.target.actor)  # noqa: SLF001 - not for users
     return None
+
+
+def _only_request(step: Step, run: Callee) -> Callee | None:
+    """Return the callee of a step that only asks `run`, with the key that its attempts use."""
+    given = getattr(step.call, "keywords", {}).get("idempotency_key")
+    if isinstance(given, str):
+        key = request_key(RunName(*run), IdempotencyKey(given, DEFAULT_TTL_MS))
+    elif step.options.idempotency_keys:
+        context = step.variables[current_context]
+        id = id_of_call(context_id(step.invocation_id(context.call_id)), subject="", count=1)
+        holder = context._holder_on(context._group.island_id)  # noqa: SLF001 - internal API
+        own = IdempotencyKey(with_holder(id, holder and holder + step.tag), DEFAULT_TTL_MS)
+        key = request_key(RunName(*run), own, step.refusals)
+    else:
+        return None  # each attempt generates a random key
+    return run.with_request(key.key)

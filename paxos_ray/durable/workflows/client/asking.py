@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import pickle
 import secrets
+from collections.abc import Collection
 from concurrent.futures import Future
 from functools import partial
 from math import inf
@@ -24,20 +25,23 @@ from paxos_ray.client.repeats import warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import CallingStep, calling_step
+from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, placeholder
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
-from paxos_ray.durable.calling.run_waiting import describe_wait, reply_to_request
+from paxos_ray.durable.calling.run_waiting import describe_wait, reply_to_request, taken_reply
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.data.protocol import decode_reply
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.client.request_names import (
     describe_signal,
     queue_name,
+    request_key,
     signal_name,
 )
 from paxos_ray.durable.workflows.client.run_waits import submit_wait
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.machines.actors.calls import Change, Query, Store, change_of, query_of, wire_name
+from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.request_rows import (
     MIN_REPLY_TTL_MS,
     NO_REPLY,
@@ -45,11 +49,13 @@ from paxos_ray.machines.actors.schema.request_rows import (
     reply_topic,
     request_id_for,
 )
-from paxos_ray.machines.actors.schema.run_rows import WAITING, RunRecord, topic
+from paxos_ray.machines.actors.schema.run_rows import WAITING, RunRecord
+from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import with_key
+from paxos_ray.machines.replies import RAISED
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.scalar_types import ATOMS
@@ -77,26 +83,48 @@ step_waits: dict[Future[bytes], StepWait] = {}
 
 
 class Asking:
-    """One named request to a run. `handle` represents the run in errors and digests."""
+    """One named request to a run.
 
-    __slots__ = ("_began", "_client", "_handle", "_limit_s", "_name", "_run", "_waiter")
+    `handle` represents the run in errors and digests. For `owner`, see `RunRequests`.
+    """
+
+    __slots__ = (
+        *("_began", "_client", "_dependency", "_handle", "_has_step_key", "_limit_s", "_name"),
+        *("_owner", "_run", "_waiter"),
+    )
 
     def __init__(
-        self, waiter: Waiter, run: RunName, handle: object, name: str, timeout_s: Duration | None
+        self,
+        waiter: Waiter,
+        run: RunName,
+        handle: object,
+        owner: Parent | None,
+        name: str,
+        timeout_s: Duration | None,
     ) -> None:
         refuse_nested_call(waiter.client.island)
         self._waiter = waiter
         self._client = waiter.client
         self._run = run
         self._handle = handle
+        self._owner = owner
         self._name = text("a request's name", name)
         self._limit_s = limit_of(timeout_s)
         self._began = real_time.monotonic()
+        self._dependency: Dependency | None = None
+        self._has_step_key = False
 
-    def load(self, reply: bytes) -> Any:
+    def load(self, encoded: bytes) -> Any:
         """Return the value in an encoded reply, or raise its error."""
-        with HomeClientScope(self._client):
-            return value_of(decode_reply(reply))
+        reply = decode_reply(encoded)
+        try:
+            with HomeClientScope(self._client):
+                return value_of(reply)
+        except Exception as error:
+            is_refusal = reply.status is RAISED
+            if is_refusal and self._has_step_key and self._dependency is not None:
+                self._dependency.note_refusal(error)
+            raise
 
     async def encoded_reply(
         self, value: Any, key: IdempotencyKey | None, compare_by: str | None = None
@@ -105,19 +133,35 @@ class Asking:
         compared = value if compare_by is None else text("compare_by", compare_by)
         await self._require_level()
         packed = await self._pack(value)
+        refusals: Collection[str] = ()
         if key is None and (step := calling_step()) is not None:
             key = step._key_for_call((self._handle, ("ask", self._name, value), {}))
+            self._has_step_key = key is not None
+            refusals = step._refusals()
         elif key is None:
             warn_of_repeat(self._client, "ask")
         if key is None:
-            request = self._request(self._generated_key(), compared=None)
+            request = self._request(request_key(self._run, self._generated_key()), compared=None)
         else:
-            request = self._request(key, compared)
-        reply = await self._send(request, packed)
-        if reply == NO_REPLY:
-            reply = await self._wait(request.idempotency_key)
+            request = self._request(request_key(self._run, key, refusals), compared)
+        reply = await self._reply_to(request, packed)
         if key is None and (len(reply) > _EARLY_FREE_BYTES or request.ttl_ms > MIN_REPLY_TTL_MS):
             self._free(request.idempotency_key)
+        return reply
+
+    async def _reply_to(self, request: OpenRequest, packed: bytes) -> bytes:
+        async def send_and_wait() -> bytes:
+            reply = await self._send(request, packed)
+            return await self._wait(request.idempotency_key) if reply == NO_REPLY else reply
+
+        callee = Callee(*self._run).with_request(request.idempotency_key)
+        dependency = Dependency.of_caller(self._client.island_id, callee, self._owner)
+        if dependency is None:
+            return await send_and_wait()
+        self._dependency = dependency
+        dependency.begin()
+        reply = await taken_reply(dependency, self._waiter.call_until_answered, send_and_wait)
+        dependency.end()
         return reply
 
     async def _require_level(self) -> None:
@@ -142,9 +186,7 @@ class Asking:
         return IdempotencyKey(secrets.token_hex(16), ttl_ms)
 
     def _request(self, key: IdempotencyKey, compared: Any) -> OpenRequest:
-        group, actor, id = self._run
-        key = key.within(topic(actor, f"{len(id)}?{id}"))  # a signal's key has a colon instead
-        call = group, wire_name(Store.ask_run), ()
+        call = self._run.group, wire_name(Store.ask_run), ()
         keyed = key.attach(call, ([], {}), (self._name, compared), {}, Feature.REPLIES)
         _, _, (_, _, digest, _) = keyed
         request_id = request_id_for(key.key, nonce=secrets.token_hex(6))

@@ -18,6 +18,7 @@ from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.durable.workflows.steps import tag_of_step
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
+from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
@@ -100,7 +101,11 @@ async def _calls(run: _FailedRun, history: History, steps: Iterable[str]) -> lis
     else:  # only the journal records keys, including the keys of failed calls
         kept = {entry.name: entry.kept_keys for entry in run.entries if entry.kept_keys}
         retained = [(step, *call) for step in steps for call in kept.get(step, ())]
-    calls = Counter((name_in(step), _recipient(name, key)) for step, name, key in retained)
+    calls = Counter(
+        (name_in(step), _recipient(name, key))
+        for step, name, key in retained
+        if tag_of(key) not in history.refusals.get(step, ())
+    )
     return [
         f"{count:,} {'call' if count == 1 else 'calls'} of {recipient} by the step {step}"
         for (step, recipient), count in calls.items()

@@ -1,4 +1,4 @@
-"""Encodes a request in the name of a signal.
+"""Encodes a request in the name of a signal, and derives its idempotency key.
 
 Every release keeps a signal's name and value intact, in messages, in journals, through a retry and
 through `continue_as_new`. A host that predates requests therefore sees a signal that no workflow
@@ -7,7 +7,13 @@ receives, and leaves it unread for its successor. Requests also never reach `rec
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
+
+from paxos_ray.durable.calling.large_values import RunName
+from paxos_ray.handles.idempotency import IdempotencyKey
+from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.run_rows import topic
 
 REQUEST_MARK: Final = "\x00request\x00"
 """The prefix of a request's signal name, followed by the request name, a NUL and the ID."""
@@ -21,6 +27,22 @@ def queue_name(name: str) -> str:
 def signal_name(name: str, request_id: str) -> str:
     """Return the name of the signal that carries a request."""
     return queue_name(name) + request_id
+
+
+def request_key(
+    run: RunName, key: IdempotencyKey, refusals: Collection[str] = ()
+) -> IdempotencyKey:
+    """Scope a request's key to its run.
+
+    `refusals` holds the tags of scoped keys that must not be used again; see `Step.refusals`.
+    """
+    scope = topic(run.key, f"{len(run.id)}?{run.id}")  # a signal's key has a colon instead
+    scoped = key.within(scope)
+    repeats = 0
+    while refusals and tag_of(scoped.key) in refusals:
+        repeats += 1
+        scoped = key.within(f"{scope}{repeats} ")
+    return scoped
 
 
 def request_id_in(signal: str) -> str:

@@ -32,6 +32,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import is_in_step, task_origin
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.context_base import calling_context, calling_step
+from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, placeholder
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.pending_calls import Call
@@ -79,7 +80,6 @@ from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import (
     InvalidArgument,
-    OutcomeUnknown,
     PaxosError,
 )
 from paxos_ray.wire.large_values import Content
@@ -153,28 +153,15 @@ class RunRequests:
         """See `read_family`."""
         return await read_family(self._ask, self._name.key, self._name.id, most)
 
-    async def is_under_way(self, timeout_s: Duration) -> bool:
+    async def is_under_way(self, dependency: Dependency, timeout_s: Duration) -> bool:
         """Return whether a step that is about to wait for the run has anything to wait for.
 
         If the run is a failed child, this may retry it (rule "retried children").
         """
-        step = calling_step()
-        assert step is not None
-        step._note_callee(self._client.island_id, Callee(*self._name))
         status = await self._read_status(timeout_s)
         if status.state != FAILED:
             return not status.has_ended
-        children = step._failed_children_on(self._client.island_id)
-        return children is not None and await self._write_until_answered(
-            children.retrying(self._name)
-        )
-
-    def note_error(self, error: Exception) -> None:
-        """Record that the calling step receives an error instead of the run's result."""
-        step = calling_step()
-        assert step is not None
-        if (children := step._failed_children_on(self._client.island_id)) is not None:
-            children.note(self._name, Response.failed(error))
+        return await dependency.take_failure(self._waiter.call_until_answered)
 
     async def _read_status(self, timeout_s: Duration) -> RunStatus:
         ask = self._waiter.reader(self._name.group, timeout_s)
@@ -188,10 +175,10 @@ class RunRequests:
         """
         if status.state != FAILED:
             return False
-        asking = self._asking_run() or self._owner
-        if asking is None:
+        dependency = Dependency.of_caller(self._client.island_id, Callee(*self._name), self._owner)
+        if dependency is None:
             return False
-        await self._write_until_answered(self._operation(Store.take_error, tuple(asking)))
+        await dependency.take_failure_if_parent(self._waiter.call_until_answered)
         return True
 
     # -- signals and cancellations --------------------------------------------------------------
@@ -514,9 +501,3 @@ class RunRequests:
     async def _write(self, operation: Change[T]) -> T:
         """Write a change. All except messages pass through here, so a subclass can guard them."""
         return await self._waiter.write(operation)
-
-    async def _write_until_answered(self, operation: Change[T]) -> T:
-        """Write an idempotent change, retrying if the session ends in the meantime."""
-        while True:
-            with suppress(OutcomeUnknown):
-                return await self._write(operation)

@@ -25,8 +25,8 @@ from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import result_of, result_of_async
 from paxos_ray.client.response import Response
-from paxos_ray.client.steps import is_in_step
 from paxos_ray.durable.calling.context_base import CallingContext, calling_step
+from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, content_of, expand
 from paxos_ray.durable.calling.occupying_run import describe_occupying_run
 from paxos_ray.durable.calling.run_waiting import describe_wait, output_of, reply_of
@@ -60,7 +60,7 @@ class EndWait:
     `handle` represents the run in errors. For `owner`, see `RunRequests`.
     """
 
-    __slots__ = ("_client", "_handle", "_is_new", "_limit_s", "_name", "_owner")
+    __slots__ = ("_client", "_dependency", "_handle", "_is_new", "_limit_s", "_name", "_owner")
 
     def __init__(
         self,
@@ -77,6 +77,7 @@ class EndWait:
         self._handle = handle
         self._owner = owner
         self._limit_s = limit_of(timeout_s)
+        self._dependency = Dependency.of_caller(client.island_id, Callee(*name), owner)
 
     def result(self) -> Any:
         """See `Run.result`."""
@@ -133,15 +134,16 @@ class EndWait:
         # response. When either the wait or the response ends, so does the other.
         as_call = Response[None]()
         is_open = False
-        if step is not None:
+        dependency = self._dependency
+        if step is not None and dependency is not None:
+            dependency.begin()
             status_s = TIMEOUT_S if self._limit_s is None else max(self._limit_s, ANSWER_S)
-            is_open = await self._requests(waiter).is_under_way(status_s)
+            is_open = await self._requests(waiter).is_under_way(dependency, status_s)
         refuse_nested_call(client.island)
         if step is not None and is_open:
             actor = ActorName(self._name.group, self._name.key)
             step._note_call(client.island_id, actor, as_call)
-        is_for_step = self._owner is not None or is_in_step()
-        waiting = reply_of(client, self._name, is_for_step, step, self._is_new)
+        waiting = reply_of(client, self._name, dependency, self._is_new)
         reply = submit_wait(client, self._name, waiting)
         as_call.when_done(reply.cancel)
         reply.add_done_callback(lambda _: as_call.set_result(None))
@@ -150,16 +152,15 @@ class EndWait:
     def _load(self, reply: bytes) -> Any:
         """Return the result in a reply, or raise its error."""
         reply = expand(self._client, reply, _answer_s(self._limit_s))
-        step = calling_step()
         try:
             with HomeClientScope(self._client):
                 value = value_of(decode_reply(reply))
         except Exception as error:
-            if step is not None:
-                self._requests(Blocking(self._client)).note_error(error)
+            if self._dependency is not None:
+                self._dependency.note_error(Response.failed(error))
             raise
-        if step is not None:
-            step._note_ended(Callee(*self._name))
+        if self._dependency is not None:
+            self._dependency.end()
         return value
 
     async def _check_ended(self, waiter: Waiter) -> None:

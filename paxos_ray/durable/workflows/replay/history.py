@@ -68,6 +68,8 @@ class History:
         """See `Entry.functions`."""
         self.callees: dict[str, list[list[str]]] = {}
         """The `Entry.callees` of each step that has no result."""
+        self.refusals: dict[str, set[str]] = {}
+        """The `Entry.refusals` of each step, including the ones in entries that a retry dropped."""
         self.host: journal.PackedProcess | None = None
         """The last host recorded in an entry."""
         self._void: dict[str, int] = {}  # each step's last attempt whose result must be ignored
@@ -130,6 +132,8 @@ class History:
     def _add(self, entry: Entry) -> None:
         if entry.kind in (RESULT, ERROR, FAILED_ATTEMPT):
             self.unfinished.pop(entry.name, None)
+        if entry.refusals:
+            self.refusals.setdefault(entry.name, set()).update(entry.refusals)
         for key, *callee in entry.callees:
             self.callees.setdefault(key, []).append(callee)
         if entry.kind == RESULT:

@@ -32,6 +32,7 @@ FENCED: Final = "fenced"  # its process has confirmed that it stores no more dat
 ALARMING_DEATHS: Final = 3
 """This many `StepDeaths` raise an alarm."""
 
+_REQUEST_MARK: Final = "\0request\0"
 _DIGEST_BYTES: Final = 16
 _DIGEST_MARK: Final = b"digest"  # no pickle ends with it
 
@@ -75,14 +76,36 @@ class AttemptName(NamedTuple):
 
 
 class Callee(NamedTuple):
-    """A run that a step waited for or, if `run_id` is empty, an actor that it called."""
+    """A run that a step waited for or, if `run_id` is empty, an actor that it called.
+
+    For a request, `run_id` is followed by a mark and the request's idempotency key. Hosts running
+    0.16 find no such run, so they do not wait for it.
+    """
 
     group: str
     key: str
     run_id: str = ""
 
+    def with_request(self, idempotency_key: str) -> Callee:
+        """Return the callee for a request to this run."""
+        return self._replace(run_id=self.run_id + _REQUEST_MARK + idempotency_key)
+
+    @property
+    def run(self) -> Callee:
+        """The callee for the whole run, even if this one is a request."""
+        run_id, _, _ = self.run_id.partition(_REQUEST_MARK)
+        return Callee(self.group, self.key, run_id)
+
+    @property
+    def request_key(self) -> str:
+        """The request's idempotency key, or "" for a run or call."""
+        _, _, idempotency_key = self.run_id.partition(_REQUEST_MARK)
+        return idempotency_key
+
     def __str__(self) -> str:
-        work = f"the run {self.run_id!r}" if self.run_id else "a call"
+        work = f"the run {self.run.run_id!r}" if self.run_id else "a call"
+        if self.request_key:
+            work = f"a request to {work}"
         return f"{work} of {self.group}[{decode_key(self.key)!r}]"
 
 
@@ -96,6 +119,11 @@ class StepCallee(NamedTuple):
     callee_group: str
     callee_key: str
     callee_run_id: str
+
+    @property
+    def callee(self) -> Callee:
+        """The callee that the last three fields name."""
+        return Callee(self.callee_group, self.callee_key, self.callee_run_id)
 
 
 class AttemptRecord(NamedTuple):
