@@ -25,7 +25,6 @@ PARTS = {
         "citizen/test_citizen.py",
         "citizen/test_persistence.py",
         "citizen/test_state_file.py",
-        "cli/commands/test_deploy.py",
         "cli/commands/test_islands.py",
         "cli/commands/test_lock.py",
         "cli/commands/test_runs.py",
@@ -47,7 +46,6 @@ PARTS = {
         "hosting/test_run_values.py",
         "hosting/test_source_versions.py",
         "hosting/test_stored_actors.py",
-        "hosting/test_traces.py",
         "island/test_archive.py::test_an_island_goes_on_from_its_archive",
         "island/test_as_in_tests.py",
         "island/test_backup.py::test_a_backup_is_signed_with_the_secret",
@@ -72,6 +70,7 @@ PARTS = {
     "thorough": [
         "citizen",
         "cli",
+        "cli/ui/test_actions.py::test_all_actions_on_ray",
         "durable",
         "embedding",
         "handles",
@@ -80,7 +79,10 @@ PARTS = {
         "mutants",
         "operations",
         "released/test_names.py",
+        "storage/test_state_file.py",
         "test_benchmarks.py",
+        "test_user_pages.py::test_islands_that_come_back[backups]",
+        "testing/determinism/test_twice.py",
     ],
     # These run in the background, where they may get almost no CPU time for minutes, so they must
     # not have timeouts.
