@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
-import time
 from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 from typing_extensions import override
@@ -63,17 +63,17 @@ class EmbeddedIsland(SingleNodeIsland):
         if self._was_interrupted:
             self._was_interrupted = False
             self._running.resume()
+        get_error = partial(self._running.server.end, self.name)
         try:
             self._running.hosts.start_all()
-            while (error := self._running.server.end(self.name)) is None:
-                time.sleep(_SERVE_POLL_INTERVAL_S)
+            self._running.shutdown.state.idle(get_error, _SERVE_POLL_INTERVAL_S)
         except (KeyboardInterrupt, SystemExit):
             # Finish here, before the caller's `with` and `finally` blocks close what steps use.
             if not is_interactive():
                 self._was_interrupted = True
                 finish_running_work()
             raise
-        if not isinstance(error, IslandShutDown):
+        if (error := get_error()) is not None and not isinstance(error, IslandShutDown):
             raise error
 
     @override

@@ -56,10 +56,13 @@ class Shutdown:
 
     def __init__(self, client: Client, grace_s: float) -> None:
         self.grace_s = grace_s
-        self.state: ProgramStop[StopGuard] = ProgramStop(self._is_own_caller, self._awaited)
+        self.state: ProgramStop[StopGuard] = ProgramStop(
+            self._is_own_caller, self._awaited, self._admits_call, self._admits_own_calls
+        )
         self._client = client
         self._grace: Deadline | None = None
         self._is_waiting = False
+        self._is_finishing = False  # whether only the calls that started meanwhile are left
         self._warning_due = Deadline(None)
         self._was_cut_short = False
         self._flush_left_s = FLUSH_TIMEOUT_S
@@ -101,6 +104,9 @@ class Shutdown:
             self.start_grace()
             if self._grace is not None and not self._grace.expired:
                 self._wait_while(self._has_work, self._grace)
+                self._is_finishing = True
+                _in_loop(self._await_running_turns, default=None)
+                self._wait_while(self._has_work, self._grace)
                 self._wait_while(self._is_recording, Deadline(RECORD_TIMEOUT_S))
         finally:
             self._is_waiting = False
@@ -115,6 +121,7 @@ class Shutdown:
         """Return to normal operation, because the program survived."""
         if not self.is_active:
             self._grace = None
+            self._is_finishing = False
             self._warning_due = Deadline(None)
             self._was_cut_short = False
             self._pending_calls = set()
@@ -157,6 +164,17 @@ class Shutdown:
         calls = self._calls_to(group)
         return calls is not None and calls.caller_id == id
 
+    def _admits_call(self, longest_s: float) -> bool:
+        """Admit a call only if it is likely to finish, since the next worker would repeat it."""
+        grace = self._grace
+        if grace is None or self._is_finishing:
+            return False
+        return grace.left_s() >= (2 * longest_s or self.grace_s / 2)
+
+    def _admits_own_calls(self) -> bool:
+        """Admit calls that the program may need in order to exit, unless a signal will kill it."""
+        return not (self._is_finishing and signals.is_dying())
+
     def _calls_to(self, group: str) -> PendingCalls | None:
         from paxos_ray.durable.calling.caller import ActorCaller
 
@@ -171,6 +189,10 @@ class Shutdown:
             guard.tick()
         self._pending_calls = {response for response, _ in self._unanswered()}
         return self._is_running()
+
+    def _await_running_turns(self) -> None:
+        for guard in self.state.guards:
+            guard.await_running_turns()
 
     def _awaited(self) -> dict[ActorName, float]:
         """See `ProgramStop.awaited_by_program`. Empty if the program is stopping regardless."""

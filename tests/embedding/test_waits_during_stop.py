@@ -11,7 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import step
-from paxos_ray.durable.runtime import program_stop, stop_guard
+from paxos_ray.durable.runtime import held_calls, program_stop, stop_guard
 from tests.embedding.owners import Programs
 from tests.embedding.stopping_jobs import (
     LONG_GRACE_S,
@@ -236,7 +236,7 @@ def test_a_timer_cannot_replace_a_failure_before_the_next_tick(
 def test_failed_calls_block_their_actor_only_once(embed, tmp_path, threads, monkeypatch, drains):
     monkeypatch.setattr(program_stop, "BRIEF_HOLD_S", 0.5, raising=False)
     monkeypatch.setattr(program_stop, "HOLD_S", LONG_GRACE_S)
-    monkeypatch.setattr(stop_guard, "CALL_HOLD_S", LONG_GRACE_S)
+    monkeypatch.setattr(held_calls, "CALL_HOLD_S", LONG_GRACE_S)
     island = embed(grace_s=LONG_GRACE_S)
     island.actors("jobs", Timed)["old"].run.start(tmp_path, "old")
     until((tmp_path / "old").exists)

@@ -16,6 +16,7 @@ class MethodTotals:
     turns: int = 0
     errors: int = 0
     time_s: float = 0.0
+    longest_s: float = 0.0
 
 
 def count_turn(
@@ -29,5 +30,7 @@ def count_turn(
     if totals is not None:
         totals.turns += 1
         totals.time_s += time_s
+        if time_s > totals.longest_s:
+            totals.longest_s = time_s
         if outcome.error is not None:
             totals.errors += 1

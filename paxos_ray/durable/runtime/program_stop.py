@@ -10,17 +10,24 @@ recorded after all.
 from __future__ import annotations
 
 import logging
+import threading
+import time
 from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 from paxos_ray import real_time
 from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.values.reprs import escaped_lines
 
 if TYPE_CHECKING:
     from paxos_ray.client.client import Client
     from paxos_ray.durable.data.protocol import ActorName
+    from paxos_ray.durable.host.slots import Turn
     from paxos_ray.durable.runtime.observability.failure_log import FailureLog
     from paxos_ray.machines.actors.schema.step_rows import AttemptName
 
@@ -48,7 +55,18 @@ A signal can kill a subprocess before the main thread runs its handler, and a sc
 clients just before it exits.
 """
 
+_BLOCKING_TURN_S: Final = 0.005
+"""A method that fails faster than this did not wait for a subprocess or a server."""
+
 _MAX_TRACEBACKS: Final = 10  # per shutdown; later failures log only their last line
+
+
+def describe(group: str, work: Attempt | Turn) -> str:
+    """Name a step, message or call for the log."""
+    actor = f"{group}[{decode_key(work.actor.key)!r}]"
+    if isinstance(work, Attempt):
+        return f"step {work.method} in run {work.run_id!r} of {actor}"
+    return f"{'call' if work.is_call else 'message'} {actor}.{work.method}"
 
 
 class ProgramStop(Generic[Guard]):
@@ -61,13 +79,20 @@ class ProgramStop(Generic[Guard]):
             program.
         awaited_by_program: Returns the actors that the program is directly or indirectly waiting
             for, each with the time for which its failures are held.
+        admits_call: Takes the duration of a method's longest turn, or 0 if it has not run yet.
+            Returns whether another process's call to it may start during the grace period.
+        admits_own_calls: Returns whether this program's calls may start during the grace period.
     """
 
     def __init__(
         self,
         is_own_caller: Callable[[str, str], bool],
         awaited_by_program: Callable[[], dict[ActorName, float]],
+        admits_call: Callable[[float], bool],
+        admits_own_calls: Callable[[], bool],
     ) -> None:
+        self.admits_call = admits_call
+        self.admits_own_calls = admits_own_calls
         self.is_own_caller = is_own_caller
         self.awaited_by_program = awaited_by_program
         self.restart_ms = 0.0
@@ -80,10 +105,12 @@ class ProgramStop(Generic[Guard]):
         self.is_certain = False
         """Whether the island is closing and can no longer resume."""
         self.guards: set[Guard] = set()
-        """One guard per running host. Use only in the clients' event loop."""
+        """One guard per running host. Outside the clients' event loop, iterate over a copy."""
         self.failure_logs: WeakSet[FailureLog] = WeakSet()
         self.held_detached: set[AttemptName] = set()
         self._logged = 0
+        self._is_main_thread_idle = False
+        self._wakeups: SimpleQueue[threading.Event] = SimpleQueue()
 
     @property
     def has_held_failures(self) -> bool:
@@ -96,6 +123,35 @@ class ProgramStop(Generic[Guard]):
         self.holds_failures = self.is_certain
         self.signal_times.clear()
         self._logged = 0
+
+    def await_notice(self, turn: Turn) -> float:
+        """Return how much longer a turn's failure must wait for a sign of a shutdown.
+
+        A main thread that is in `idle` closes no clients. It runs its signal handlers whenever it
+        wakes up, so waiting for that replaces `NOTICE_DELAY_S`.
+        """
+        if self.holds_failures or real_time.monotonic() - turn.began < _BLOCKING_TURN_S:
+            return 0.0
+        if not self._is_main_thread_idle:
+            return NOTICE_DELAY_S
+        is_awake = threading.Event()
+        self._wakeups.put(is_awake)
+        is_awake.wait(NOTICE_DELAY_S)
+        return 0.0
+
+    def idle(self, is_over: Callable[[], object], interval_s: float) -> None:
+        """Block a thread that only keeps the program running, and poll `is_over`."""
+        if threading.current_thread() is not threading.main_thread():
+            while not is_over():
+                time.sleep(interval_s)
+            return
+        try:
+            self._is_main_thread_idle = True
+            while not is_over():
+                with suppress(Empty):
+                    self._wakeups.get(timeout=interval_s).set()
+        finally:
+            self._is_main_thread_idle = False
 
     def awaited_entry(
         self, failure: Entry, began: float, failed_at: float, hold_s: float

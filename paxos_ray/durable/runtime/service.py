@@ -143,7 +143,7 @@ class HostService:
         stop = stop_of(client)
         self._guard: StopGuard | None = None
         if stop is not None:
-            self._guard = StopGuard(stop, name, self.host, self._lock, self._awaited_by)
+            self._guard = StopGuard(stop, name, self.host, self._lock, self._wake, self._awaited_by)
         self._activations = activations(self._runner, self._earlier.runner_of, settings.cache_bytes)
         self._activations.needs_import = self._earlier.needs_import
         turns = self.host.turns
@@ -368,7 +368,7 @@ class HostService:
         del turn_imports.untimed
         if turn_imports.failure:
             return self._import_waits.put_off(turn, outcome, turn_imports.failure)
-        if guard is not None and outcome.error is not None:
+        if guard is not None and (outcome.error is not None or turn.actor.has_late_calls):
             return guard.hold_turn(turn, outcome)
         return outcome
 

@@ -1,13 +1,13 @@
 """A host's role in stopping an embedded island: holding failures and draining work.
 
 `program_stop` explains why failures are held. A held step still counts as running. A held message
-pauses its actor's later messages, as any failed message does, while calls continue. A held call
-keeps its actor busy, because later calls must not overtake it.
+pauses its actor's later messages, as any failed message does, while calls continue. For calls, see
+`held_calls`.
 
-While the host drains, it keeps its slots and serves calls, but postpones steps and messages. It
-also leaves idle runs alone, because an activation could start a timeout that expires before the
-restart. Hints from `host.turns.awaited` exempt the actors that running work or the program itself
-is waiting for. A run whose timeout is already ticking keeps starting steps. See
+While the host drains, it keeps its slots, but postpones steps, messages, and calls that might not
+finish. It also leaves idle runs alone, because an activation could start a timeout that expires
+before the restart. Hints from `host.turns.awaited` exempt the actors that running work or the
+program itself is waiting for. A run whose timeout is already ticking keeps starting steps. See
 `StepQueue.has_deadline`.
 """
 
@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from itertools import chain
 from math import inf
 from typing import Any, Final
 
@@ -26,24 +27,19 @@ from paxos_ray.durable.host.host import Host
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
-from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.runtime.detached.process_waits import targets_of
-from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop
+from paxos_ray.durable.runtime.held_calls import HeldCalls
+from paxos_ray.durable.runtime.program_stop import (
+    NOTICE_DELAY_S,
+    ProgramStop,
+    describe,
+)
 from paxos_ray.durable.workflows.journal import CANCEL, ERROR, NEXT_ATTEMPT, TIMER, Entry
 from paxos_ray.durable.workflows.steps import Attempt
-from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
+from paxos_ray.machines.actors.schema.keys import slot_of
 
-CALL_HOLD_S: Final = 5.0
-"""The limit on the total time an actor's failed calls are held, since clients are waiting."""
-
-_BLOCKING_TURN_S: Final = 0.005
-"""A method that fails faster than this did not wait for a subprocess or a server.
-
-Its failure skips `NOTICE_DELAY_S`, which would slow down the actor.
-"""
-
-_POLL_INTERVAL_S: Final = 0.02
+_METHODS: Final = TurnKind.CALL, TurnKind.MESSAGE
 _MESSAGES: Final = TurnKind.MESSAGE, TurnKind.START_BY_MESSAGE
 
 
@@ -60,19 +56,11 @@ class _HeldMessage:
     failed_at: float
 
 
-def describe(group: str, work: Attempt | Turn) -> str:
-    """Name a step, message or call for the log."""
-    actor = f"{group}[{decode_key(work.actor.key)!r}]"
-    if isinstance(work, Attempt):
-        return f"step {work.method} in run {work.run_id!r} of {actor}"
-    return f"{'call' if work.is_call else 'message'} {actor}.{work.method}"
-
-
 class StopGuard:
     """Applies the shutdown state `stop` to one host of `group`.
 
-    The methods acquire the host's `lock` themselves. `targets_of` returns the actors that a turn or
-    an attempt is waiting for.
+    The methods acquire the host's `lock` themselves. `wake` makes the host flush. `targets_of`
+    returns the actors that a turn or an attempt is waiting for.
     """
 
     def __init__(
@@ -81,6 +69,7 @@ class StopGuard:
         group: str,
         host: Host,
         lock: AbstractContextManager[Any],
+        wake: Callable[[], None],
         targets_of: Callable[[Turn | Attempt], list[ActorName]],
     ) -> None:
         self.stop = stop
@@ -94,9 +83,16 @@ class StopGuard:
         self._steps = host.turns.runs.steps
         self._held_steps: dict[Attempt, _HeldStep] = {}
         self._held_messages: dict[Turn, _HeldMessage] = {}
-        self._held_calls: set[Turn] = set()
-        self._calls_held_since: dict[str, float] = {}  # keyed by actor key
-        self._turns_at_drain: set[Turn] = set()
+        self._awaited_turns: set[Turn] = set()  # by the grace period
+        self._calls = HeldCalls(
+            stop,
+            group,
+            host.turns,
+            lock,
+            wake,
+            is_serving=lambda: self in stop.guards,
+            is_awaited=lambda turn: turn in self._awaited_turns,
+        )
         self._at_handover: list[Attempt | Turn] = []
 
     # -- failures, in any thread ----------------------------------------------------------------
@@ -118,56 +114,23 @@ class StopGuard:
         return True
 
     def hold_turn(self, turn: Turn, outcome: Outcome) -> Outcome:
-        """Hold a turn's failure if needed and return its outcome. Call in the turn's thread."""
-        is_message = turn.kind in _MESSAGES
-        if not (is_message or (turn.is_call and not self._is_own_call(turn))):
+        """Hold a turn's outcome if needed and return it. Call in the turn's thread."""
+        if turn.is_call and not self._calls.is_own(turn):
+            return self._calls.hold(turn, outcome)
+        if turn.kind not in _MESSAGES or outcome.error is None:
             return outcome
-        if not self.stop.holds_failures and real_time.monotonic() - turn.began >= _BLOCKING_TURN_S:
-            time.sleep(NOTICE_DELAY_S)
+        if delay_s := self.stop.await_notice(turn):
+            time.sleep(delay_s)
         if not self.stop.holds_failures or turn.is_cancelled:
             return outcome
-        if not (is_message or self._must_hold_call(turn)):
-            return outcome
         if self in self.stop.guards:
-            self.stop.log_held(describe(self._group, turn), outcome.error or "")
-        if not is_message:
-            self._hold_call(turn)
-            return outcome
+            self.stop.log_held(describe(self._group, turn), outcome.error)
         if turn.blame.counted:  # without a recorded outcome, it would count as a crash
             return outcome._replace(retry=True)
         with self._lock:
             held = outcome._replace(cause=outcome.cause or turn.cause)
             self._held_messages[turn] = _HeldMessage(held, real_time.monotonic())
         return outcome._replace(is_held=True)
-
-    def _hold_call(self, turn: Turn) -> None:
-        """Delay failing another process's call, which its client resends to the next worker."""
-        self._held_calls.add(turn)
-        while self._must_hold_call(turn):
-            time.sleep(_POLL_INTERVAL_S)
-        self._held_calls.discard(turn)
-
-    def _must_hold_call(self, turn: Turn) -> bool:
-        stop = self.stop
-        if turn.is_cancelled or not (stop.holds_failures and self in stop.guards):
-            return False
-        if stop.is_certain:
-            return True
-        actor = turn.actor
-        now = real_time.monotonic()
-        with self._lock:
-            held_s = now - self._calls_held_since.setdefault(actor.key, now)
-            if actor.depth or any(map(self._is_own_call, actor.queue)):
-                return False
-            if actor.calls:
-                return held_s < program_stop.BRIEF_HOLD_S
-            return held_s < CALL_HOLD_S or turn in self._turns_at_drain
-
-    def _is_own_call(self, turn: Turn) -> bool:
-        if turn.stream is None:
-            return False
-        is_nested = turn.origin is not None
-        return is_nested or self.stop.is_own_caller(self._group, turn.stream.caller.id)
 
     # -- in the event loop ----------------------------------------------------------------------
 
@@ -177,6 +140,7 @@ class StopGuard:
         awaited = self.stop.awaited_by_program() if is_stopping else {}
         with self._lock:
             self._steps.defers_timeouts = is_stopping
+            self._turns.holds_failures = is_stopping
             if self.stop.is_draining != self._steps.is_draining:
                 self._set_draining(self.stop.is_draining)
             holds_s = {actor: awaited[name] for name in awaited if (actor := self._actor(name))}
@@ -187,7 +151,7 @@ class StopGuard:
             self._release_messages(is_stopping, holds_s)
             self._release_runs(is_stopping)
             if not is_stopping:
-                self._calls_held_since.clear()
+                self._calls.resume()
                 return
             unlogged = [item for item in self._held_steps.items() if not item[1].is_logged]
         for attempt, held in unlogged:
@@ -197,10 +161,15 @@ class StopGuard:
     def count_running(self) -> int:
         """Count the steps and turns that the grace period waits for.
 
-        Later calls are excluded so that busy clients cannot prolong it.
+        Later calls count only after `await_running_turns`, so busy clients cannot prolong it.
         """
         with self._lock:
             return self._steps.startable + len(self._working_steps()) + len(self._working_turns())
+
+    def await_running_turns(self) -> None:
+        """Make the grace period also wait for the turns that have started since it did."""
+        with self._lock:
+            self._awaited_turns.update(self._turns.scheduler.running)
 
     def is_recording(self) -> bool:
         """Return whether a step that finished during the drain has an uncommitted result."""
@@ -235,6 +204,11 @@ class StopGuard:
     def _actor(self, name: ActorName) -> Actor | None:
         slot = self._host.slots.get(slot_of(name.key)) if name.group == self._group else None
         return None if slot is None else slot.actors.get(name.key)
+
+    def longest_s(self, group: str, method: str) -> float:
+        """Return the duration of a method's longest turn in this host, or 0. Needs no lock."""
+        totals = self._turns.totals.get(method) if group == self._group else None
+        return 0.0 if totals is None else totals.longest_s
 
     def is_committing(self) -> bool:
         """Return whether the host is awaiting a commit, after which it may report a failure."""
@@ -273,10 +247,26 @@ class StopGuard:
     def _set_draining(self, is_draining: bool) -> None:
         self._steps.is_draining = is_draining
         self._steps.restart_ms = self.stop.restart_ms if is_draining else 0
-        self._turns_at_drain = set(self._turns.scheduler.running if is_draining else ())
+        self._turns.postpones = self._postpones if is_draining else None
+        self._awaited_turns = set(self._turns.scheduler.running if is_draining else ())
         slots = self._host.slots.values() if is_draining else ()
         actors = (actor for slot in slots for actor in slot.actors.values() if actor.run)
         self._steps.finished_in_drain = dict.fromkeys(actors, 0)
+
+    def _postpones(self, turn: Turn) -> bool:
+        """Return whether a ready turn must wait for the next worker, while the host drains."""
+        actor = turn.actor
+        if turn.kind not in _METHODS or actor.depth or actor.nested or turn.origin is not None:
+            return False
+        if not (turn.is_call or actor.calls):
+            return True
+        if self._turns.is_query(turn):  # an interrupted query has no effects
+            return False
+        times_s = (guard.longest_s(self._group, turn.method) for guard in self.stop.guards.copy())
+        if self.stop.admits_call(max(times_s, default=0.0)):
+            return False
+        is_needed = any(map(self._calls.is_own, chain([turn], actor.queue)))
+        return not (is_needed and self.stop.admits_own_calls())
 
     def _release_steps(self, is_stopping: bool, holds_s: dict[Actor, float]) -> None:
         for attempt, held in list(self._held_steps.items()):
@@ -350,12 +340,12 @@ class StopGuard:
 
     def _working_turns(self) -> list[Turn]:
         running = self._turns.scheduler.running
-        return [turn for turn in self._turns_at_drain - self._held_calls if turn in running]
+        return [turn for turn in self._awaited_turns - self._calls.blocked if turn in running]
 
     def _unfinished(self) -> list[Attempt | Turn]:
         steps = (step for step in self._steps.running if not step.step.target.is_repeatable)
         turns = (turn for turn in self._turns.scheduler.running if turn.run is None)
-        return [*steps, *turns, *self._held_messages]
+        return [*steps, *turns, *self._calls.late_turns(), *self._held_messages]
 
 
 def _has_unrecorded_steps(actor: Actor) -> bool:

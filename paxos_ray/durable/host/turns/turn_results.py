@@ -78,8 +78,9 @@ class Outcome(NamedTuple):
         run: The turn's changes to a run, which apply even if there is an error.
         cause: The underlying exception, if no caller receives it. The host logs it.
         copy: The result of a `COPY` turn.
-        is_held: Whether to leave this message's failure unrecorded. The message then stays first in
-            line until `Turns.resume_messages` is called.
+        is_held: Whether to leave this failure unrecorded. A message then stays first in line until
+            `Turns.resume_messages` is called. A call frees its actor until `Turns.end` is called
+            again.
     """
 
     reply: bytes

@@ -107,6 +107,10 @@ class Turns:
         """The turns that were cancelled but are still running."""
         self.totals = {method: MethodTotals() for method in code.methods}
         """Cumulative turn statistics for each method."""
+        self.holds_failures = False
+        """Whether an embedded island's program appears to be stopping."""
+        self.postpones: Callable[[Turn], bool] | None = None
+        """During an embedded island's grace period: whether a ready turn must wait."""
 
         self.cache = ActorCache(settings)
         self.scheduler = Scheduler(self._must_wait)
@@ -203,6 +207,8 @@ class Turns:
         # 1. Messages that will not run now. They need no state, and must not hold up later calls.
         if is_message and actor.paused is not None:
             actor.paused.append(actor.queue.popleft())  # behind the failed message
+        elif actor.has_late_calls and not self._may_pass_late_calls(turn):
+            return False
         elif is_message and turn.method == BARRIER:  # a barrier message is a placeholder
             return self._pass_placeholder(turn)
         elif is_message and turn.number <= actor.dropped_until:
@@ -254,6 +260,14 @@ class Turns:
         else:
             self.scheduler.add(self.make_current(actor))
         return True
+
+    def _may_pass_late_calls(self, turn: Turn) -> bool:
+        """Return whether a turn may start. The driver can delay only the outcome of a method."""
+        return turn.is_call and turn.method in self.totals and not self.holds_failures
+
+    def is_query(self, turn: Turn) -> bool:
+        """Return whether a turn is a call to a query."""
+        return turn.is_call and turn.method in self._queries
 
     def begin_activation(self, turn: Turn) -> bool:
         """Start an activation, ahead of the turns that are waiting for its run to end.
@@ -361,9 +375,10 @@ class Turns:
         handover = self.handovers.get(turn.actor.slot)
         if handover is not None and not handover.allows(turn):
             return True
+        if self.postpones is not None and self.postpones(turn):
+            return True
         if turn.stream is None:
-            is_drained = self.runs.steps.is_draining and turn.kind is TurnKind.MESSAGE
-            return is_drained and not (turn.actor.calls or turn.actor.depth)
+            return False
         caller = turn.stream.caller  # it must collect its replies first: see `SILENT_CALLER_S`
         return caller.reply_bytes >= MAX_REPLY_BYTES and self.now - caller.seen_at < SILENT_CALLER_S
 
@@ -422,7 +437,7 @@ class Turns:
             return
         self.cache.set_instance(turn.actor, turn.instance, turn.item_bytes)
         turn.instance = None
-        if not outcome.is_held:
+        if not outcome.is_held or turn.is_call:  # a held message gets another turn
             count_turn(self.totals, turn, outcome, time_s)
         self.end(turn, outcome)
 
@@ -476,7 +491,11 @@ class Turns:
             return
         if turn.run and turn.run.early and self.runs.early.hold(turn.run.early, turn, outcome):
             return
-        actor.turn = None
+        if actor.turn is turn:  # a late call has already freed its actor
+            actor.turn = None
+        if outcome.is_held and stream is not None:  # a handover still waits for it
+            self.advance(actor)
+            return
         actor.slot.running.pop(turn, None)
         if stream is not None:
             stream.pending_bytes += len(outcome.reply)

@@ -37,7 +37,7 @@ from paxos_ray.durable.runtime.detached.process_waits import report_waits
 from paxos_ray.durable.runtime.loaded_run import check_guard
 from paxos_ray.durable.runtime.observability.log_records import add_attributes
 from paxos_ray.durable.runtime.observability.spans import flush_spans
-from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop, stop_of
+from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop, describe, stop_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, StepJob
 from paxos_ray.durable.runtime.steps.step_runner import StepRunner
@@ -234,8 +234,6 @@ class AttemptProcess:
 
     async def _hold_failure(self, stop: ProgramStop[Any], entry: Entry) -> None:
         """Report a failure on an embedded island, but not while its program is stopping."""
-        from paxos_ray.durable.runtime.stop_guard import describe
-
         actor = ActorName(self._job.group, self._job.name.key)
         failed_at = real_time.monotonic()
 
