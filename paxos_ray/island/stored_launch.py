@@ -117,15 +117,14 @@ def _warn_of_missing_launch(last: Settings, settings: Settings) -> None:
     launches = (last_launch_in(folder) for folder in reversed(folders(url)))
     archived = next((launch for launch in launches if launch is not None), None)
     if archived is None or archived < last.launch:
+        finding = "it is now empty" if archived is None else "nothing from that start is there"
         log.warning(
             "island %r archived to %r at its last start, but %s. If the archive is on another "
             "disk, check that it is mounted now and was mounted then. Otherwise, a separate "
             "archive grows under the mount point. The island continues in this location",
             settings.island,
             redact_url(url),
-            "that location is now empty"
-            if archived is None
-            else "nothing from that start is there",
+            finding,
         )
 
 

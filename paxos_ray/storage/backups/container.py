@@ -45,6 +45,7 @@ _DESCRIPTION_BYTES = 1 << 20
 """Enough for a description without its lists of large values and public keys."""
 
 _LIST_ITEM = re.compile(rb'\n  "[0-9a-z-]{40,62}",')
+"""An item of those lists, as `finish` formats it."""
 
 _MAX_LIST_RATIO = 4
 """How far those lists can be compressed: over a quarter of their bits are random."""
