@@ -30,11 +30,7 @@ from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.runtime.detached.process_waits import targets_of
 from paxos_ray.durable.runtime.held_calls import HeldCalls
-from paxos_ray.durable.runtime.program_stop import (
-    NOTICE_DELAY_S,
-    ProgramStop,
-    describe,
-)
+from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop, describe
 from paxos_ray.durable.workflows.journal import CANCEL, ERROR, NEXT_ATTEMPT, TIMER, Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.keys import slot_of
