@@ -28,10 +28,14 @@ class Target(NamedTuple):
 
 
 class ProgramTask(NamedTuple):
-    """A thread of the program, or a coroutine in that thread's `loop`."""
+    """A thread of the program, or a coroutine in that thread's `loop`.
+
+    `is_cleanup` says whether it started to wait once the program was stopping, as cleanup does.
+    """
 
     thread: threading.Thread
     loop: asyncio.AbstractEventLoop | None
+    is_cleanup: bool
 
     @property
     def is_abandoned(self) -> bool:
@@ -68,7 +72,7 @@ is_stopping = False
 
 responses: dict[object, ResponseWait] = {}  # keyed by the callback that ends the wait
 runs: dict[Future[Any], RunWait] = {}
-_polled_until: dict[Target, float] = {}
+_polled_until: dict[RunWait, float] = {}
 
 
 def set_stopping(is_set: bool, /) -> None:
@@ -93,15 +97,16 @@ def note_run(future: Future[Any], target: Target) -> None:
 
 def note_poll(target: Target) -> None:
     """Record a query or a status read. It counts as a wait only if it is repeated."""
-    if _current_task() is not None:
-        is_repeated = target in _polled_until
-        _polled_until[target] = real_time.monotonic() + _POLL_EXPIRY_S if is_repeated else 0.0
+    if (task := _current_task()) is not None:
+        wait = RunWait(target, task._replace(is_cleanup=False))  # the loop may be much older
+        is_repeated = wait in _polled_until
+        _polled_until[wait] = real_time.monotonic() + _POLL_EXPIRY_S if is_repeated else 0.0
 
 
-def polled() -> list[Target]:
-    """Return the actors that the program is polling."""
+def polled() -> list[RunWait]:
+    """Return the waits in which the program is polling an actor."""
     now = real_time.monotonic()
-    return [target for target, until in _polled_until.copy().items() if now < until]
+    return [wait for wait, until in _polled_until.copy().items() if now < until]
 
 
 def _current_task() -> ProgramTask | None:
@@ -109,6 +114,6 @@ def _current_task() -> ProgramTask | None:
     if thread.daemon and (thread.name != _SERVER_THREAD or current_context.get() is not None):
         return None
     try:
-        return ProgramTask(thread, asyncio.get_running_loop())
+        return ProgramTask(thread, asyncio.get_running_loop(), is_stopping)
     except RuntimeError:
-        return ProgramTask(thread, None)
+        return ProgramTask(thread, None, is_stopping)

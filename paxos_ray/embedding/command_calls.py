@@ -31,10 +31,10 @@ class Stage(Enum):
     """How far a worker has come with starting a group."""
 
     EXPECTED = b"expected"
-    """It may be about to deploy the group, so a call could find it missing or outdated."""
+    """The owner may be about to deploy the group, so a call could find it missing or outdated."""
 
     DORMANT = b"dormant"
-    """It seems to have deployed all its groups, but not this stored one, which has no hosts."""
+    """The owner seems to have deployed its groups, but not this stored one, which has no hosts."""
 
     READY = b"ready"
     """Calls have no reason to wait for the worker's startup."""

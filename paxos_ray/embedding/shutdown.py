@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from functools import cache
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -19,6 +20,7 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.durable.runtime.program_stop import ProgramStop
 from paxos_ray.embedding import signals
+from paxos_ray.embedding.web_requests import has_open_request
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
 
@@ -209,18 +211,20 @@ class Shutdown:
         return awaited
 
     def _directly_awaited(self) -> Iterator[tuple[ActorName, float]]:
-        for target in program_waits.polled():
+        hold_s_for = cache(_hold_s_for)
+        for target, task in program_waits.polled():
             if target.island == self._client.island:
-                yield ActorName(target.group, target.key), program_stop.REQUEST_HOLD_S
+                hold_s = max(hold_s_for(task), program_stop.REQUEST_HOLD_S)
+                yield ActorName(target.group, target.key), hold_s
         for target, task in program_waits.runs.copy().values():
             if target.island == self._client.island and not task.is_abandoned:
-                yield ActorName(target.group, target.key), _hold_s_for(task)
+                yield ActorName(target.group, target.key), hold_s_for(task)
         waits = program_waits.responses.copy().values()
         actors = self._called_actors() if waits else {}
         for response, task in waits:
             if not task.is_abandoned:
                 for call in actors.keys() & response._leaves():  # noqa: SLF001
-                    yield actors[call], _hold_s_for(task)
+                    yield actors[call], hold_s_for(task)
 
     def _called_actors(self) -> dict[Response[Any], ActorName]:
         """Return the actor for each of the program's calls that has no result yet."""
@@ -285,7 +289,13 @@ class Shutdown:
 
 
 def _hold_s_for(task: program_waits.ProgramTask) -> float:
-    return program_stop.BRIEF_HOLD_S if task.blocks_exit else program_stop.REQUEST_HOLD_S
+    """Return how long to hold a final error that this task is waiting for."""
+    if task.blocks_exit:
+        return program_stop.BRIEF_HOLD_S
+    if task.loop is None or task.is_cleanup or has_open_request(task.loop):
+        return program_stop.REQUEST_HOLD_S
+    # This may be a background task whose program has already closed the clients that steps use.
+    return program_stop.HOLD_S
 
 
 def _in_loop(function: Callable[[], T], default: T) -> T:

@@ -10,6 +10,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import context, step
+from paxos_ray.client import program_waits
 from paxos_ray.durable.runtime import program_stop
 from tests.embedding.stopping_jobs import LONG_GRACE_S, press_ctrl_c, work
 from tests.support.soon import SOON_S, until
@@ -144,9 +145,10 @@ WAITS = {
 def interrupt(embed, tmp_path):
     """Start a wait in a thread, press Ctrl-C during the step, and return the wait's future."""
 
-    def interrupt(wait, **options):
+    def interrupt(wait, is_waiting=lambda: True, **options):
         waiting = pool.submit(wait, island.actors("orders", Order, **options), tmp_path)
         until(lambda: (tmp_path / "attempts").exists() or waiting.done())
+        until(is_waiting)
         press_ctrl_c()
         (tmp_path / "go").touch()
         return waiting
@@ -176,10 +178,36 @@ def test_an_awaited_step_that_the_signal_may_have_killed_runs_again(interrupt, d
     assert waiting.result(SOON_S) == "charged"
 
 
-def test_a_coroutine_receives_a_final_error_only_after_its_hold(interrupt, caplog, monkeypatch):
+async def application(scope, call):
+    async def wait():
+        return await call
+
+    return await asyncio.create_task(wait())
+
+
+def failing_in_application(kind):
+    return in_coroutine(
+        lambda order, folder: order.place.remote(folder, 9, 1),
+        lambda call: application({"type": kind}, call),
+    )
+
+
+def is_coroutine_waiting():
+    return any(wait.task.loop for wait in program_waits.responses.copy().values())
+
+
+def test_a_background_task_does_not_cause_a_false_failure(interrupt, caplog, monkeypatch):
     monkeypatch.setattr(program_stop, "BRIEF_HOLD_S", 0)
-    wait = in_coroutine(lambda order, folder: order.place.remote(folder, 9, 1), lambda call: call)
-    waiting = interrupt(wait)
+    monkeypatch.setattr(program_stop, "REQUEST_HOLD_S", 0)
+    waiting = interrupt(failing_in_application("lifespan"), is_coroutine_waiting)
+    until(lambda: caplog.text.count(HELD) == 2)
+    with pytest.raises(TimeoutError):
+        waiting.result(0.4)
+
+
+def test_a_request_receives_a_final_error_only_after_its_hold(interrupt, caplog, monkeypatch):
+    monkeypatch.setattr(program_stop, "BRIEF_HOLD_S", 0)
+    waiting = interrupt(failing_in_application("http"), is_coroutine_waiting)
     until(lambda: caplog.text.count(HELD) == 2)
     with pytest.raises(TimeoutError):
         waiting.result(0.4)

@@ -42,11 +42,7 @@ BRIEF_HOLD_S: Final = 2.0
 """How long a failure is held if the program is probably not stopping, or if it blocks a caller."""
 
 REQUEST_HOLD_S: Final = 5.0
-"""How long a failure is held if a coroutine or a server's thread is waiting for it.
-
-A server that is finishing its requests needs the failure. A background task looks the same, but its
-program may be closing the clients that steps use, and needs time to exit.
-"""
+"""How long a failure is held if a web request or async cleanup code is waiting for it."""
 
 NOTICE_DELAY_S: Final = 0.1
 """How long to wait for a sign of a shutdown before recording an error.

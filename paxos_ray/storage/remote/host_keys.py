@@ -49,7 +49,7 @@ def checking_options(url: str) -> dict[str, Any]:
 
 
 class _TransportFactory(NamedTuple):
-    """Its `repr` must not change, because fsspec finds an open connection by its options."""
+    """A factory with a stable `repr`, because fsspec finds an open connection by its options."""
 
     server: str
 

@@ -32,7 +32,7 @@ FENCED: Final = "fenced"  # its process has confirmed that it stores no more dat
 ALARMING_DEATHS: Final = 3
 """This many `StepDeaths` raise an alarm."""
 
-_REQUEST_MARK: Final = "\0request\0"
+_REQUEST_MARK: Final = "\x00request\x00"
 _DIGEST_BYTES: Final = 16
 _DIGEST_MARK: Final = b"digest"  # no pickle ends with it
 
