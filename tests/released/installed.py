@@ -268,11 +268,11 @@ def assert_replicas_agree(client: Program) -> None:
 
 
 def has_deputy(client: Program) -> bool:
-    """Whether the island's deputy is running. It starts some time after the island."""
+    """Whether the island's deputy is running. It starts late, and a renewal restarts it."""
     try:
         client.ask(f"str(ray.get({DEPUTY}.__ray_ready__.remote()))")
     except Failed as failed:
-        if "ValueError" not in failed.types:
+        if {"ValueError", "ActorUnavailableError"}.isdisjoint(failed.types):
             raise
         return False
     return True

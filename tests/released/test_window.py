@@ -129,7 +129,8 @@ def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> 
 
         old.ask("os.kill(island.status().coordinator.pid, 9)")
         until(lambda: release_of(new, "coordinator") == paxos_ray.__version__)
-        until(lambda: new.ask(f"any('through 0.16' in each.text for each in {ATTACH}.events())"))
+        events = "paxos_ray.attach('shop').events()"
+        until(lambda: new.ask(f"any('through 0.16' in each.text for each in {events})"))
         assert_refused(new, f"{ATTACH}.counter('sold').increment()")
         counted = old.ask("counting.stop()")
         assert sorted(counted) == list(range(1, old.ask("sold.value()") + 1))
