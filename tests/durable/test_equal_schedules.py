@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import pydantic
 import pytest
 
 from paxos_ray import context, workflow
@@ -25,7 +26,14 @@ def teams(*ids):
     return Teams(set(ids))
 
 
+class Settings(pydantic.BaseModel):
+    days: int = 1
+
+
 class Job:
+    def schedule_settings(self, **fields):
+        return context().cron(HOURLY, self.report, [Settings(**fields)])
+
     def schedule(self, *calls, expression=HOURLY, **options):
         return [context().cron(expression, self.report, teams(*ids), **options) for ids in calls]
 
@@ -72,6 +80,11 @@ def test_a_named_schedule_is_replaced_only_by_other_arguments(jobs):
         return id
 
     assert timer_id((0, 8)) == timer_id((8, 0)) != timer_id((0, 16))
+
+
+def test_a_model_is_equal_whether_or_not_its_defaults_are_given(jobs):
+    schedule = jobs["a"].schedule_settings
+    assert schedule() == schedule(days=1) != schedule(days=2)
 
 
 def test_an_edited_expression_is_warned_about_for_equal_arguments(jobs, caplog):

@@ -14,7 +14,7 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import TimerCall
 from paxos_ray.machines.actors.schema.keys import decode_key
-from paxos_ray.machines.classes.call_digest import content_digest
+from paxos_ray.machines.classes.call_digest import equality_digest
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.level import Feature
 
@@ -51,7 +51,7 @@ class ScheduleReader:
         """See `StoredSchedules`."""
         try:
             with HomeClientScope(self._client):
-                return content_digest("", ([], {}), *self._code.arguments(payload))
+                return equality_digest(*self._code.arguments(payload))
         except Exception:  # noqa: BLE001 - such arguments are equal only if their pickles are
             return payload
 

@@ -87,6 +87,12 @@ def content_digest(
     return blake2b(encoded, digest_size=DIGEST_BYTES).digest()
 
 
+def equality_digest(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+    """Like `content_digest`, but ignore which of a model's fields were given. Never store this."""
+    _, encoded = read_with(_EqualityReader, _named(([], {}), args, kwargs))
+    return blake2b(encoded, digest_size=DIGEST_BYTES).digest()
+
+
 def _named(
     parameters: Parameters, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> list[tuple[str, Any]]:
@@ -143,3 +149,10 @@ class _ContentReader(_UnorderedReader):
         if not is_table(value):
             return super()._object(value)
         return b"A" + self.of(type(value)) + self.of(table_content(value))
+
+
+class _EqualityReader(_ContentReader):
+    def _state(self, state: Any) -> bytes:
+        if type(state) is dict and "__pydantic_fields_set__" in state:
+            state = {**state, "__pydantic_fields_set__": None}
+        return super()._state(state)
