@@ -5,6 +5,7 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -68,6 +69,13 @@ class Order:
         return await step(child.ask, "charge")
 
     @paxos_ray.workflow
+    async def undo_request(self, folder):
+        child = await step(context().actors["child"].answer.start, folder)
+        with suppress(paxos_ray.TimedOut):
+            await step(child.ask, "charge", timeout_s=0)
+        return await step.options(undo=True)(str, "charged")
+
+    @paxos_ray.workflow
     async def follow_child(self, folder):
         return await step(follow_child, folder)
 
@@ -126,6 +134,7 @@ WAITS = {
     "gather": lambda orders, folder: paxos_ray.gather(orders["a"].place.remote(folder)).result()[0],
     "child": lambda orders, folder: orders["a"].call_child(folder),
     "asked child": lambda orders, folder: orders["a"].ask_child(folder),
+    "undo": lambda orders, folder: orders["a"].undo_request(folder),
     "followed child": lambda orders, folder: orders["a"].follow_child(folder),
     "same actor": wait_behind("a"),
     "max_runs": wait_behind("b"),
@@ -199,6 +208,7 @@ def is_coroutine_waiting():
 def test_a_background_task_does_not_cause_a_false_failure(interrupt, caplog, monkeypatch):
     monkeypatch.setattr(program_stop, "BRIEF_HOLD_S", 0)
     monkeypatch.setattr(program_stop, "REQUEST_HOLD_S", 0)
+    program_waits.set_stopping(False)  # an earlier test's Ctrl-C lasts as long as its hold
     waiting = interrupt(failing_in_application("lifespan"), is_coroutine_waiting)
     until(lambda: caplog.text.count(HELD) == 2)
     with pytest.raises(TimeoutError):

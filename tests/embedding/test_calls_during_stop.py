@@ -112,11 +112,11 @@ def late(embed, tmp_path, threads, monkeypatch):
     embed().shutdown()  # this releases the threads
 
 
-def test_a_late_failure_does_not_occupy_its_actor(embed, late, tmp_path):
-    calls = [late["a"].reject.remote(tmp_path, seconds) for seconds in (0.006, 0, 0.006)]
-    until(lambda: rejections(tmp_path) == 4)
+def test_a_late_failure_delays_only_its_own_client(embed, late, tmp_path):
     assert other_client(embed())["a"].add(timeout_s=SOON_S) == 2
-    assert not any(call.done() for call in calls)
+    late["a"].reject.remote(tmp_path, 0)
+    time.sleep(0.3)
+    assert rejections(tmp_path) == 1  # otherwise, a stop would repeat both calls out of order
 
 
 FOLLOW_UPS = {

@@ -1,22 +1,20 @@
 """Holds the failures of other processes' calls, which their clients resend to the next worker.
 
 `program_stop` explains why failures are held, and why they may wait for `NOTICE_DELAY_S`. During
-that delay a failure is *late*: its actor goes on to the next calls, because a failed call changes
-nothing. If the program turns out to be stopping, the call runs again on the next start, so nothing
-that its client did later may have been recorded. That client's later failures therefore queue
-behind it, and a later success waits in its thread. Messages and deletions wait in `Turns`.
+that delay a failure is *late*: its actor goes on to other clients' calls, because a failed call
+changes nothing. If the program turns out to be stopping, the call runs again on the next start, so
+its own client's later calls must not have started. They wait in `Turns`, as do all messages.
 
 Once the program is stopping, a held call keeps its actor busy.
 """
 
 from __future__ import annotations
 
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final
 
 from paxos_ray import real_time
@@ -40,7 +38,6 @@ class _LateCall:
     outcome: Outcome
     due: float
     is_logged: bool = False
-    is_over: threading.Event = field(default_factory=threading.Event)
 
 
 class HeldCalls:
@@ -90,23 +87,18 @@ class HeldCalls:
     # -- in the turn's thread -------------------------------------------------------------------
 
     def hold(self, turn: Turn, outcome: Outcome) -> Outcome:
-        """Return the outcome of another process's call once it is safe to pass it to the host."""
-        delay_s = 0.0 if outcome.error is None else self._stop.await_notice(turn)
+        """Return the failure of another process's call once it is safe to pass it to the host."""
+        delay_s = self._stop.await_notice(turn)
         with self._lock:
-            calls = reversed(self._late.get(turn.actor, ()))
-            earlier = next((late for late in calls if late.turn.stream is turn.stream), None)
-            if (delay_s or earlier) and _can_be_late(turn, outcome):
-                if not self._stop.holds_failures:
-                    self._add(_LateCall(turn, outcome, real_time.monotonic() + delay_s))
-                    return outcome._replace(is_held=True)
+            if delay_s and _can_be_late(turn, outcome) and not self._stop.holds_failures:
+                self._add(_LateCall(turn, outcome, real_time.monotonic() + delay_s))
+                return outcome._replace(is_held=True)
             self.blocked.add(turn)
         try:
             if delay_s and not self._stop.holds_failures:
                 time.sleep(delay_s)
-            if earlier is not None:
-                earlier.is_over.wait()
-            if outcome.error is not None and self._must_hold(turn):
-                self._stop.log_held(describe(self._group, turn), outcome.error)
+            if self._must_hold(turn):
+                self._stop.log_held(describe(self._group, turn), outcome.error or "")
                 while self._must_hold(turn):
                     time.sleep(_POLL_INTERVAL_S)
         finally:
@@ -117,9 +109,9 @@ class HeldCalls:
     def _add(self, late: _LateCall) -> None:
         actor = late.turn.actor
         self._late.setdefault(actor, deque()).append(late)
-        if not actor.has_late_calls:
-            actor.has_late_calls = True
+        if not actor.late_streams:
             shared_loop().call_soon_threadsafe(self._release, actor)
+        actor.late_streams += (late.turn.stream,)
 
     def _must_hold(self, turn: Turn) -> bool:
         stop = self._stop
@@ -150,14 +142,14 @@ class HeldCalls:
                 return
             with self._lock:
                 calls.popleft()
-                has_more = actor.has_late_calls = bool(calls)
+                actor.late_streams = actor.late_streams[1:]
+                has_more = bool(calls)
                 if not has_more:
                     del self._late[actor]
                 if not late.turn.is_cancelled:  # otherwise it already has an outcome
                     self._turns.end(late.turn, late.outcome)
                 elif not actor.slot.forgotten:
                     self._turns.advance(actor)
-            late.is_over.set()
             self._wake()
 
     def _wait_s(self, late: _LateCall) -> float:
@@ -177,6 +169,6 @@ class HeldCalls:
 
 
 def _can_be_late(turn: Turn, outcome: Outcome) -> bool:
-    """Return whether a turn failed, and nothing but its caller needs its outcome."""
+    """Return whether only its caller needs a failed turn's outcome."""
     is_plain = turn.kind is TurnKind.CALL and not (turn.actor.is_copy or turn.blame.counted)
-    return is_plain and outcome.error is not None and outcome.state is None
+    return is_plain and outcome.state is None

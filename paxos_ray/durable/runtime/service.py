@@ -34,7 +34,12 @@ from paxos_ray.durable.runtime.deadlocks.hints import Hints
 from paxos_ray.durable.runtime.deadlocks.own_limits import LimitDeadlockWatch
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.runtime.detached.detached_steps import DetachedSteps
-from paxos_ray.durable.runtime.detached.process_waits import note_waits, refresh, targets_of
+from paxos_ray.durable.runtime.detached.process_waits import (
+    awaited_runs_of,
+    note_waits,
+    refresh,
+    targets_of,
+)
 from paxos_ray.durable.runtime.diagnostics.step_changes import WatchedActivations
 from paxos_ray.durable.runtime.import_waits import ImportWaits, untimed
 from paxos_ray.durable.runtime.observability.failure_log import FailureLog
@@ -133,7 +138,14 @@ class HostService:
         self._import_waits = ImportWaits(client, name, self._runner.alarm_soon)
         self._steps = StepRunner(client, self._runner, self._report)
         self._detached = DetachedSteps(
-            client, self._runner, processes, self._observe, self._report, self._add, self._note
+            client,
+            self._runner,
+            processes,
+            self._observe,
+            self._report,
+            self._add,
+            self._release,
+            self._note,
         )
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
@@ -289,8 +301,10 @@ class HostService:
     def awaited_keys(self) -> list[str]:
         """Return the keys of this group's actors whose runs the host's steps may be awaiting."""
         with self._lock:
-            contexts = [attempt.context for attempt in self.host.turns.runs.steps.running]
-        actors = (actor for each in contexts if each for actor in each._awaited_runs())  # noqa: SLF001
+            steps = self.host.turns.runs.steps
+            in_host = [attempt for attempt in steps.running if attempt.context is not None]
+            attempts = [*in_host, *steps.behind_callees]
+        actors = (actor for attempt in attempts for actor in awaited_runs_of(attempt))
         return [key for group, key in actors if group == self._name]
 
     def hurry(self, depths: Mapping[str, int]) -> None:
@@ -311,7 +325,7 @@ class HostService:
         context = self._runner.running.get(work) if isinstance(work, Turn) else work.context
         if context is not None:
             return list(context._awaited_actors())  # noqa: SLF001 - internal API
-        return [] if isinstance(work, Turn) else targets_of(work)
+        return [] if isinstance(work, Turn) else awaited_runs_of(work)
 
     def _running_steps(self) -> list[Attempt]:
         with self._lock:
@@ -368,7 +382,7 @@ class HostService:
         del turn_imports.untimed
         if turn_imports.failure:
             return self._import_waits.put_off(turn, outcome, turn_imports.failure)
-        if guard is not None and (outcome.error is not None or turn.actor.has_late_calls):
+        if guard is not None and outcome.error is not None:
             return guard.hold_turn(turn, outcome)
         return outcome
 
@@ -385,6 +399,11 @@ class HostService:
     def _add(self, attempt: Attempt) -> None:
         with self._lock:
             self.host.turns.runs.steps.add([attempt])
+        self._wake()
+
+    def _release(self, undo: Attempt) -> None:
+        with self._lock:
+            self.host.turns.runs.steps.release_permit(undo)
         self._wake()
 
     def _observe(self, attempt: Attempt, reports: int, age_s: float) -> None:
@@ -485,7 +504,8 @@ class HostService:
                     self._name, partial(ask_island, self._client), self.awaited_keys
                 )
 
-        may_wait = self.host.turns.runs.steps.running
+        steps = self.host.turns.runs.steps
+        may_wait = steps.running or steps.behind_callees
         if may_wait and (self._admitting is None or self._admitting.done()):
             self._admitting = spawn(admit())
 

@@ -28,7 +28,7 @@ from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.detached.attempt_watch import name_of
-from paxos_ray.durable.runtime.detached.process_waits import targets_of
+from paxos_ray.durable.runtime.detached.process_waits import awaited_runs_of
 from paxos_ray.durable.runtime.held_calls import HeldCalls
 from paxos_ray.durable.runtime.program_stop import NOTICE_DELAY_S, ProgramStop, describe
 from paxos_ray.durable.workflows.journal import CANCEL, ERROR, NEXT_ATTEMPT, TIMER, Entry
@@ -216,8 +216,7 @@ class StopGuard:
         with self._lock:
             attempts = self._working_steps()
         for attempt in attempts:
-            context = attempt.context
-            yield from targets_of(attempt) if context is None else context._awaited_runs()  # noqa: SLF001
+            yield from awaited_runs_of(attempt)
 
     def awaited_turns(self) -> list[Turn]:
         """Return the turns that the grace period waits for."""

@@ -454,7 +454,8 @@ class Run(Identified, Generic[R]):
         - A run or a reply, after the wait for it is cancelled. The wait itself ends immediately.
           An undo does not wait for a reply from a run that is waiting for the undo's run.
 
-        Nothing waits for a run that a step only started, signalled or followed. Messages and run
+        Nothing waits for a run that a step only started, signalled or followed, that a step's Ray
+        task waited for, or that a step gave up on before it returned normally. Messages and run
         starts never wait, so use a step to undo work. A thread blocked in `child.result()` delays
         cleanup, so wait with `step(child.result)` instead.
 

@@ -122,7 +122,7 @@ class StepQueue:
     def needs_ticks(self) -> bool:
         """Whether `tick` has, or may soon have, something to do."""
         is_waiting = self.startable or self.postponed or self.collecting or self.stopped.deadlines
-        return bool(self.running or is_waiting)
+        return bool(self.running or is_waiting or self.behind_callees)
 
     def add(self, attempts: Iterable[Attempt]) -> None:
         """Queue attempts once the activation that requested them is committed."""
@@ -141,6 +141,12 @@ class StepQueue:
                 self.threads.add(attempt, attempt.actor.depth)
             else:
                 self._brief.append(attempt)
+
+    def release_permit(self, attempt: Attempt) -> None:
+        """Let others use the permit of an attempt that must wait. It is put back afterward."""
+        if attempt.permit:
+            self._permits.give_back(attempt)
+            attempt.refusal = Entry(PUT_BACK, attempt.step.key)
 
     def adopt(self, attempt: Attempt) -> None:
         """Track a detached attempt from before a replay.
@@ -344,9 +350,7 @@ class StepQueue:
         if attempt.is_over:  # it was stopped while it waited
             return False
         if self._must_wait(attempt):
-            if attempt.permit:  # a handover can take minutes, so let other slots use the permit
-                self._permits.give_back(attempt)
-                attempt.refusal = Entry(PUT_BACK, attempt.step.key)
+            self.release_permit(attempt)  # a handover can take minutes
             self.postponed.append(attempt)
             return False
         if self.stopped.hold(attempt):

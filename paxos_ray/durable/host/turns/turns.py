@@ -207,7 +207,7 @@ class Turns:
         # 1. Messages that will not run now. They need no state, and must not hold up later calls.
         if is_message and actor.paused is not None:
             actor.paused.append(actor.queue.popleft())  # behind the failed message
-        elif actor.has_late_calls and not self._may_pass_late_calls(turn):
+        elif actor.late_streams and not self._may_pass_late_calls(turn):
             return False
         elif is_message and turn.method == BARRIER:  # a barrier message is a placeholder
             return self._pass_placeholder(turn)
@@ -263,7 +263,9 @@ class Turns:
 
     def _may_pass_late_calls(self, turn: Turn) -> bool:
         """Return whether a turn may start. The driver can delay only the outcome of a method."""
-        return turn.is_call and turn.method in self.totals and not self.holds_failures
+        if self.holds_failures or turn.stream in turn.actor.late_streams:
+            return False
+        return turn.is_call and turn.method in self.totals
 
     def is_query(self, turn: Turn) -> bool:
         """Return whether a turn is a call to a query."""

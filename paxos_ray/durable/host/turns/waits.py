@@ -21,8 +21,8 @@ and with a `Wait`:
   message, or by the run's cancellation.
 - `GrowingRuns.postponed`: its run is waiting for space on the island. Ended by `GrowingRuns.tick`.
 - `Runs.deferred`: its run's messages wait because the program is stopping. Ended by `StopGuard`.
-- `Actor.has_late_calls`: a call's failure is not recorded yet, because the program may be about to
-  stop. Only calls to methods start. Ended by `HeldCalls`.
+- `Actor.late_streams`: a call's failure is not recorded yet, because the program may be about to
+  stop. Only other clients' calls to methods start. Ended by `HeldCalls`.
 - `Actor.paused`: a message failed. Later messages wait behind it, while calls continue. Ended by
   the `RESUME` timer, by `Turns.resume_messages` for a held failure, or when the message is dropped.
 - `Placeholders.waiting`: the calls that precede its next message have not arrived. Ended when they

@@ -55,6 +55,7 @@ class DetachedSteps:
             and the function's running time in seconds.
         report: Called with an attempt's outcome.
         add: Called when an attempt that runs in the host may start.
+        release: Called before an undo waits for its callees, which may need its permit.
         note: Called with the process that claimed an attempt.
     """
 
@@ -66,6 +67,7 @@ class DetachedSteps:
         observe: Callable[[Attempt, int, float], None],
         report: Callable[[Attempt, Entry], None],
         add: Callable[[Attempt], None],
+        release: Callable[[Attempt], None],
         note: Callable[[Attempt, Process], None],
     ) -> None:
         self._client = client
@@ -74,6 +76,7 @@ class DetachedSteps:
         self._observe = observe
         self._report = report
         self._add = add
+        self._release = release
         self._note = note
 
     def follow(self, attempt: Attempt) -> None:
@@ -121,6 +124,9 @@ class DetachedSteps:
             attempt.reads_callees = True
         if attempt.reads_callees:
             await read_detached_callees(self._client, self._runner.name, attempt)
+        only_waits = attempt.step.options.detached and not attempt.is_detached
+        if only_waits or attempt.awaited_callee is not None:
+            self._release(attempt)
         await await_callees(self._client, self._runner, attempt)
         # For a detached attempt, `watch.outcome` waits for the earlier processes.
         if not attempt.is_detached and not attempt.reads_callees:

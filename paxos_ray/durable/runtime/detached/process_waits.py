@@ -59,6 +59,18 @@ def targets_of(attempt: Attempt) -> list[ActorName]:
     return [] if attempt.reported_waits is None else list(attempt.reported_waits.targets)
 
 
+def awaited_runs_of(attempt: Attempt) -> list[ActorName]:
+    """Return the actors whose runs must make progress before an attempt can end.
+
+    Unlike `targets_of`, this includes waits that prove no deadlock, such as waits for replies.
+    """
+    if (callee := attempt.awaited_callee) is not None:
+        return [ActorName(callee.group, callee.key)]
+    if attempt.context is None:
+        return targets_of(attempt)
+    return list(attempt.context._awaited_runs())  # noqa: SLF001 - internal API
+
+
 async def refresh(attempts: list[Attempt]) -> None:
     """Wait for reports created after this call. Forget an unresponsive process's waits."""
     reported = [each.reported_waits for each in attempts if each.reported_waits is not None]

@@ -120,8 +120,9 @@ def _stall_by_undo(host: Host) -> str:
         if host.turns.now - since >= undo.step.options.grace_s and (callee := undo.awaited_callee):
             return (
                 f"the undo {undo.method} of the run {undo.run_id!r} of "
-                f"{decode_key(undo.actor.key)!r} waits for {callee}, which an earlier step has "
-                "given up. End that, or let the undo begin with `paxos-ray runs restart-step`"
+                f"{decode_key(undo.actor.key)!r} waits for {callee}, which an earlier step "
+                "stopped waiting for. Let that work finish or cancel it, or start the undo with "
+                "`paxos-ray runs restart-step`"
             )
     return ""
 

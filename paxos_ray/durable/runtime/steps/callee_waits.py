@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from paxos_ray.client.client import Client
@@ -22,7 +23,7 @@ from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.calling.run_waiting import reply_to_request, taken_reply, taken_run
 from paxos_ray.durable.data.protocol import BARRIER, ActorName
 from paxos_ray.durable.runtime.deadlocks.circles import is_waiting_for
-from paxos_ray.durable.runtime.detached.process_waits import targets_of
+from paxos_ray.durable.runtime.detached.process_waits import awaited_runs_of
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
@@ -41,8 +42,7 @@ _SEARCH_BACKOFF_S: Final = (0.2, 5.0)
 
 _CIRCULAR_WARNING: Final = (
     "starts its undo {} although {} is unanswered, because that run is waiting for this one. It "
-    "may still handle the request after the undo. To prevent that, have it read requests in a "
-    "separate task"
+    "may still handle the request after the undo. To prevent that, have it reply before it waits"
 )
 
 
@@ -57,18 +57,16 @@ async def read_detached_callees(client: Client, group: str, undo: Attempt) -> No
 
 
 async def all_targets(client: Client, group: str, attempts: list[Attempt]) -> list[ActorName]:
-    """Return the actors whose runs must make progress before one run's attempts can end."""
-    targets: list[ActorName] = []
-    for attempt in attempts:
-        context = attempt.context
-        targets += targets_of(attempt) if context is None else context._awaited_runs()  # noqa: SLF001
-        if (callee := attempt.awaited_callee) is not None:
-            targets.append(ActorName(callee.group, callee.key))
-    if detached := [attempt for attempt in attempts if attempt.is_detached]:
-        async for row, is_given_up in _stored_callees(client, group, detached[0]):
-            if row.callee.request_key and not is_given_up:
-                targets.append(ActorName(row.callee_group, row.callee_key))
-    return targets
+    """Return the actors that one run's attempts are waiting for.
+
+    Returns none while any attempt is doing work of its own, which may lead to a reply.
+    """
+    targets = {attempt.step.tag: awaited_runs_of(attempt) for attempt in attempts}
+    if any(attempt.is_detached for attempt in attempts):
+        async for row, is_given_up in _stored_callees(client, group, attempts[0]):
+            if row.callee.request_key and not is_given_up and row.tag in targets:
+                targets[row.tag].append(ActorName(row.callee_group, row.callee_key))
+    return list(chain.from_iterable(targets.values())) if all(targets.values()) else []
 
 
 async def _stored_callees(

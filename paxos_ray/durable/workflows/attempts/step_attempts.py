@@ -63,7 +63,10 @@ class StepAttempts:
 
     def begin(self, step: Step, effects: Effects) -> Attempt:
         """Ask the host to start an attempt after the commit."""
-        is_detached = step.options.detached
+        # A detached attempt would keep its permit while it waits for callees that may need it. An
+        # attempt in the host waits instead, and is then put back.
+        only_waits = step.options.undo and step.options.limit and bool(self._undos.awaited())
+        is_detached = step.options.detached and not only_waits
         self._reset_output(step, is_detached, effects)
         if step.options.attempts > 1:
             step.prepare_call()
@@ -74,7 +77,8 @@ class StepAttempts:
             self._ever_detached.add(step.key)
             effects.order(order_to_begin(attempt))
         elif (
-            step.key in self._ever_detached
+            only_waits
+            or step.key in self._ever_detached
             or (step.options.undo and self._may_have_processes)
             or any(attempt.awaited)
         ):

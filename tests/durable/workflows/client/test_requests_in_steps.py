@@ -189,6 +189,13 @@ def test_a_refusal_stands_below_the_feature_level(desks, desk, monkeypatch):
         retried(desks["a"].ask.start(desk, {}))
 
 
+def book_slowly():
+    from tests.durable import outside
+
+    outside.hold("booking")
+    note("booked")
+
+
 class Guest:
     @paxos_ray.workflow
     async def book(self, run, options, **keywords):
@@ -218,6 +225,28 @@ class Guest:
                     await step.options(undo=True)(note, "parent's undo")
             case "signal":
                 await context().receive("never")
+
+    @paxos_ray.workflow
+    async def book_on_signal(self, undo_options):
+        run = await context().receive("run")
+        try:
+            await step(run.ask, "book", timeout_s=0)
+        except paxos_ray.TimedOut:
+            await step.options(undo=True, **undo_options)(note, "unbooked")
+
+    @paxos_ray.workflow
+    async def serve(self, **options):
+        request = await context().request("book")
+        await context().receive("go")
+        request.reply(await step.options(**options)(note, "booked"))
+
+    @paxos_ray.workflow
+    async def serve_while_waiting(self, guest):
+        child = guest.book.start(await context().receive("own handle"), {"timeout_s": 60})
+        request = await context().request("book")
+        waiting = asyncio.ensure_future(step(child.result))
+        request.reply(await step(book_slowly))
+        await waiting
 
     @paxos_ray.workflow
     async def relay(self, run):
@@ -261,6 +290,32 @@ def test_an_undo_starts_if_the_asked_run_waits_for_it(island, guests, caplog, wa
     parent.wait(SOON_S)
     assert outside.notes[0] == "unbooked"
     assert f"a request to the run {parent.id!r} of guests['parent'] is unanswered" in caplog.text
+
+
+def test_an_undo_waits_while_the_asked_run_has_a_step_of_its_own(island, guests):
+    parent = guests["parent"].serve_while_waiting.start(guests["child"])
+    parent.signal("own handle", parent)
+    outside.wait("booking")
+    island.advance(120_000, hanging=["book_slowly", "result"])
+    outside.release("booking")
+    parent.result(SOON_S)
+    assert outside.notes == ["booked", "unbooked"]
+
+
+@in_host_and_detached
+@pytest.mark.parametrize("limit", ["max_runs", "api"])
+def test_a_waiting_undo_does_not_block_the_asked_run(island, limit, detached):
+    options = {"limit": "api"} if limit == "api" else {}
+    limits = {"limits": {"api": paxos_ray.Limit(at_once=1)}} if options else {"max_runs": 1}
+    guests = island.actors("guests", Guest, **limits)
+    guest = guests["a"].book_on_signal.start(options | {"detached": detached})
+    reaches(guest, "waiting")
+    server = guests["b"].serve.start(**options)
+    guest.signal("run", server)
+    until(lambda: "follows a request" in str(guest.status().waits_for))
+    server.signal("go")
+    guest.result(SOON_S)
+    assert outside.notes == ["booked", "unbooked"]
 
 
 def test_an_undo_starts_if_the_asked_run_is_queued_behind_it(island, guests):
