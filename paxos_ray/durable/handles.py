@@ -274,8 +274,10 @@ class ActorMethod(ObjectMethod):
         its ID, arguments, parent, tenant, priority and tags. A paused run counts as open, but a
         failed run does not. The default, `"queue"`, queues a new run behind the open one.
 
-        With `"join_queued"`, the start returns only a run that has not started, and otherwise
-        queues a new one. A run that waits for `max_runs` has not started, but a retried run has.
+        With `"join_queued"`, the start returns only a run that has not started and is last in the
+        actor's queue, and otherwise queues a new one. The run therefore follows the messages, calls
+        and starts that the caller sent earlier. Signals, and messages that are still delayed, do
+        not count. A run that waits for `max_runs` has not started, but a retried run has.
 
         Since feature level 21, neither option joins a run that was cancelled, directly or through
         an ancestor, even while it is still cleaning up. A run that catches its cancellation can be

@@ -61,7 +61,7 @@ def router(
             `errors` applies to exceptions passed to `RunRequest.fail`.
         if_open: Maps a workflow name to what a start does if the actor already has an open run of
             that workflow. `"join"` returns that run, and `"join_queued"` does so only if it has not
-            started. Defaults to `"queue"`, which adds another run.
+            started and is last in line. Defaults to `"queue"`, which adds another run.
         key_type: The type of the actor keys: `str` (the default), `int` or `UUID`.
         dependencies: FastAPI dependencies for every route. They can depend on `action`. Without
             any, anyone who can reach the server can use every route.

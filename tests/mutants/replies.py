@@ -91,6 +91,12 @@ def started_run_joined(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RunJoins, "has_started", lambda *_: False)
 
 
+@mutant(ONE_RUN, run=starts)
+def run_joined_ahead_of_a_message(patch: pytest.MonkeyPatch) -> None:
+    """A start that may join only a queued run joins one that has a message behind it."""
+    patch.setattr(RunJoins, "last_in_line", RunJoins.open_runs)
+
+
 @mutant(SAME_RUN, run=requests)
 def join_without_a_receipt(patch: pytest.MonkeyPatch) -> None:
     """The store forgets which run was joined by a start that specified a run ID."""

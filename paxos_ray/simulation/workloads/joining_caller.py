@@ -37,12 +37,12 @@ def start_or_join(
     island: WorkflowIsland,
     key: str,
     has_key: bool,
-    started: Container[int] | None = None,
+    ruled_out: Container[int] | None = None,
     attributes: Fields | None = None,
 ) -> Join:
     """Start or join a run, repeatably by either an idempotency key or its run ID.
 
-    With `started`, the numbers of all runs that have ever left the queue, joins none of those.
+    With `ruled_out`, this is a `"join_queued"` start, which must join no run with those numbers.
     """
     job = island.ledger.job(WORKFLOW, key, "a joining caller")
     job.size = len(job.payload)
@@ -60,7 +60,7 @@ def start_or_join(
         is_committed=False,
         attributes=attributes,
         joins=True,
-        only_queued=started is not None,
+        only_queued=ruled_out is not None,
     )
     if has_key:
         start = with_key(start, topic(key, own_id), _HOUR_MS, job.payload)
@@ -68,7 +68,7 @@ def start_or_join(
     allowed = [
         run
         for run in before.values()
-        if run.number not in (started or ()) and not island.awaits_cancellation(run)
+        if run.number not in (ruled_out or ()) and not island.awaits_cancellation(run)
     ]
     _, id = island.apply(start)
     after = _open_runs(island, key)

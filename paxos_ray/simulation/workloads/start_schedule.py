@@ -13,9 +13,10 @@ from contextlib import suppress
 from typing import Final
 
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
+from paxos_ray.machines import encode_pass
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Bounds, share_of
-from paxos_ray.machines.actors.schema.run_rows import BLOCKED, QUEUED
+from paxos_ray.machines.actors.schema.run_rows import BLOCKED, FOR_RUNS, QUEUED
 from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.operations import Operation
 from paxos_ray.simulation.workloads.actor_ledger import CALL, QUERY
@@ -85,9 +86,18 @@ class StartSchedule(AdmissionSchedule):
         tenant, _ = self._admission.lanes[key]
         attributes = (tenant, 0, ()) if tenant else None
         has_key = self._random.random() < 0.5
+        self._island.append(encode_pass())  # or the start's own entry could fire a timer
+        ruled_out = self._started | self._runs_ahead_of_mail(key)
         with suppress(TooManyMessages):
-            join = start_or_join(self._island, key, has_key, self._started, attributes)
+            join = start_or_join(self._island, key, has_key, ruled_out, attributes)
             self._clock.after(self._island.delay(), repeat_join, self._island, join)
+
+    def _runs_ahead_of_mail(self, key: str) -> set[int]:
+        """Return the numbers of an actor's runs that one of its waiting messages would follow."""
+        runs = {run.id: run.number for _, run in self._tables.runs.items() if run.key == key}
+        waiting = (mail for _, mail in self._tables.mail.items() if mail.key == key)
+        line = [mail.id for mail in waiting if mail.method not in FOR_RUNS]
+        return {number for id, number in runs.items() if line and id != line[-1]}
 
     def _check_entry(self, operation: Operation | None) -> None:
         super()._check_entry(operation)

@@ -1,4 +1,4 @@
-"""A start never joins a run that is being cancelled, and `"join_queued"` none that has started."""
+"""A start never joins a run that is being cancelled, and `"join_queued"` misses no change."""
 
 from __future__ import annotations
 
@@ -13,6 +13,16 @@ from tests.durable.runs import reaches
 
 
 class Index:
+    def __init__(self):
+        self.text = 0
+
+    def edit(self, text):
+        self.text = text
+
+    @workflow
+    async def import_text(self, text):
+        self.text = text
+
     @workflow
     async def rebuild(self):
         try:
@@ -23,6 +33,7 @@ class Index:
             raise
         if order == "fail":
             raise RuntimeError("the rebuild failed")
+        return self.text
 
     @workflow
     async def start_children(self, keys):
@@ -93,6 +104,34 @@ def test_starts_during_a_run_cause_exactly_one_more(indexes):
     reaches(second, "waiting")
     assert join(indexes["docs"], "join_queued") not in (first, second)
     assert len(indexes.runs()) == 3
+
+
+@pytest.mark.parametrize("occupied", ["docs", "other"])
+@pytest.mark.parametrize("way", ["message", "call", "run"])
+def test_a_queued_run_is_not_joined_ahead_of_an_earlier_change(island, way, occupied):
+    indexes = island.actors("indexes", Index, hosts=1, max_runs=1)
+    docs = indexes["docs"]
+    edit = {"message": docs.edit.send, "call": docs.edit.remote, "run": docs.import_text.start}[way]
+    first = join(indexes[occupied])
+    reaches(first, "waiting")
+    runs = [join(docs, "join_queued")]
+    for text in (1, 2):
+        island.advance(0)
+        edit(text)
+        runs.append(join(docs, "join_queued"))
+        assert join(docs, "join_queued") == runs[-1]
+    for run in (first, *runs):
+        run.signal("order", "finish")
+    assert [run.result() for run in runs] == [0, 1, 2]
+
+
+def test_signals_and_delayed_messages_do_not_prevent_a_join(indexes):
+    docs = indexes["docs"]
+    reaches(join(docs), "waiting")
+    queued = join(docs, "join_queued")
+    queued.signal("order", "finish")
+    docs.edit.options(delay_ms=60_000).send(1)
+    assert join(docs, "join_queued") == queued
 
 
 def test_a_run_that_waits_for_max_runs_has_not_started(island):

@@ -11,6 +11,7 @@ Each option is a named field of `start_run`, implemented by one private method.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import filterfalse
 from typing import Any
 
@@ -41,6 +42,7 @@ from paxos_ray.machines.actors.schema.rows import (
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     RunKey,
+    RunRecord,
 )
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import (
@@ -111,7 +113,7 @@ class StartMethods(ParentLinks):
         - `large_value`: The arguments' digest and reference, if the payload is only a placeholder.
         - `joins`: Use the method's open run if there is one. The result is then a pair of the
           number and the run ID, whether the run was joined or created.
-        - `only_queued`: With `joins`, use only a run that has not started.
+        - `only_queued`: With `joins`, use only a run that has not started and is last in line.
         """
         if parent is not None and not is_committed:
             self._check_sender(Parent._make(parent))
@@ -146,9 +148,11 @@ class StartMethods(ParentLinks):
         if self._runs.get(*name) is not None or (self._runs.has_erased and self._is_erased(*name)):
             return None
         key, _ = name
-        candidates = self._runs.open_runs(key, method)
+        candidates: Iterator[RunRecord]
         if only_queued:
-            candidates = filterfalse(self._runs.has_started, candidates)
+            candidates = filterfalse(self._runs.has_started, self._runs.last_in_line(key, method))
+        else:
+            candidates = self._runs.open_runs(key, method)
         if context.level >= Feature.JOINABLE_RUNS:
             candidates = filterfalse(self._is_being_cancelled, candidates)
         run = self._runs.join(context, name, digest, candidates)

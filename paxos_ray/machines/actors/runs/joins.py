@@ -63,6 +63,18 @@ class RunJoins(RunsBase):
             found, before = self.search.find(wanted, before, most=1)
             yield from found
 
+    def last_in_line(self, key: str, method: str) -> Iterator[RunRecord]:
+        """Yield the method's run that has no message behind it, if there is one.
+
+        Any such message could make a change that the run would miss. That covers a caller's
+        unanswered calls, because their placeholder is stored before the caller's start.
+        """
+        newest_first = self._tables.mail_by_actor.items(*span(key), reverse=True)
+        ids = (self._tables.mail[place].id for _, place in newest_first)
+        run = self.get(key, next(ids, self.active(key)))  # a start message has its run's ID
+        if run is not None and run.method == method:
+            yield run
+
     def has_started(self, run: RunRecord) -> bool:
         """Return whether an open run has left the queue, even if a retry put it back."""
         was_retried = self.families.retries_of((run.key, run.id)).made > 0
