@@ -315,7 +315,7 @@ class Sample(NamedTuple):
 class Progress:
     """An island's progress toward its target size.
 
-    `samples`, `events` and `environment` are unused, and reserve their positions in the message.
+    Only clients of earlier releases ask for `samples`, `events` and `environment`.
 
     Attributes:
         shaped: Whether the island has reached its target size.
