@@ -40,7 +40,7 @@ def test_a_voter_that_hangs_is_named_and_delays_a_renewal(monkeypatch: pytest.Mo
         assert members.shaped
         router.members["c"].hung_at = 1.0
         assert (members.shaped, members.describe()) == (False, ["c does not answer"])
-        members.renew("a")
+        members.renewal.request("a")
         members._move(list("abcd"))
         assert members._moving is None
         router.close()
