@@ -88,7 +88,10 @@ def content_digest(
 
 
 def equality_digest(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-    """Like `content_digest`, but ignore which of a model's fields were given. Never store this."""
+    """Return a digest that is the same for equal arguments. Never store it.
+
+    Unlike `content_digest`, it ignores which of a pydantic model's fields were given.
+    """
     _, encoded = read_with(_EqualityReader, _named(([], {}), args, kwargs))
     return blake2b(encoded, digest_size=DIGEST_BYTES).digest()
 
