@@ -11,6 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import NoQuorum, TimedOut
+from paxos_ray.client.flow_control import FlowControl
 from tests.released.installed import unpacked
 from tests.support.soon import SOON_S, until
 
@@ -140,11 +141,13 @@ def test_a_worker_that_freezes_while_starting_is_also_overdue(shop):
         order.add.remote().result(SOON_S)
 
 
-def test_calls_that_fill_the_client_do_not_defeat_the_timeout(shop):
+def test_calls_that_fill_the_client_do_not_defeat_the_timeout(shop, monkeypatch):
     start_stuck_worker(shop)
     island = shop.attach(timeout_s=0.1)
     island.objects()
     order = island.actors("orders")["ann"]
+    set_limit = FlowControl.set_limit  # the worker's own limit may arrive at any time
+    monkeypatch.setattr(FlowControl, "set_limit", lambda control, _: set_limit(control, 1))
     island._client.flow_control.set_limit(1)
     order.add.remote()
     with pytest.raises(paxos_ray.Overloaded, match=STARTING):
