@@ -265,7 +265,7 @@ def test_a_runtime_env_that_fails_is_reported(island: Island) -> None:
 def test_local_files_are_refused_over_ray_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(environments, "ray_client_id", lambda: "a client")
     monkeypatch.setattr(environments, "call_ray", lambda function, *arguments: function(*arguments))
-    portable = environments.RayEnvironments("shop", None, None).portable
+    portable = environments.RayEnvironments("shop", None, None, None).portable
     assert portable({"working_dir": "s3://code/shop.zip"}) == {"working_dir": "s3://code/shop.zip"}
     with pytest.raises(paxos_ray.InvalidArgument, match="Ray Client"):
         portable({"py_modules": ["."]})
@@ -278,5 +278,6 @@ def test_a_detached_step_gets_the_variables_of_its_host(monkeypatch: pytest.Monk
     credentials = SimpleNamespace(root="root")
     processes = step_actor.RayStepProcesses("shop", credentials, 0, {"KEY": "live", "MODE": "a"})
     options = {"runtime_env": {"env_vars": {"MODE": "b"}}}
-    asyncio.run(processes.named("step").start(options, None))
+    job = SimpleNamespace(name=SimpleNamespace(tag="step"))
+    asyncio.run(processes.named("step").start(options, job))
     assert created[0]["runtime_env"] == {"env_vars": {"KEY": "live", "MODE": "b"}}
