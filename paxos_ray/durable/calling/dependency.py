@@ -94,7 +94,7 @@ class Dependency:
         Returns whether the store retried the run instead. A handler may also have retried it in the
         meantime, so read the run again afterward.
 
-        Whoever receives a run's own error becomes responsible for it. A run that serves requests
+        A step that receives a run's error becomes responsible for it. A run that serves requests
         may have many callers, so a request makes only the parent responsible.
         """
         group, key, id = run = self.run
