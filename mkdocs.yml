@@ -145,4 +145,5 @@ nav:
       - procession.md
       - how-it-is-tested.md
       - recording.md
+      - private-apis.md
       - repository/CONTRIBUTING.md

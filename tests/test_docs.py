@@ -118,8 +118,8 @@ def test_the_architecture_names_functions_in_their_files() -> None:
         assert f"def {name.rpartition('.')[2]}(" in (PACKAGE / path).read_text(), (name, path)
 
 
-def test_contributing_lists_every_use_of_private_ray_apis() -> None:
-    rows = table(PAGES["CONTRIBUTING.md"], "Private Ray APIs")
+def test_every_use_of_a_private_ray_api_is_listed() -> None:
+    rows = table(PAGES["docs/private-apis.md"], "Private Ray APIs")
     deployment = (PACKAGE / "durable" / "code" / "code_reader.py").read_text()
     attributes = re.findall(r'(?:attr|get)\((?:\w+, )?"(_\w*[a-z]|__ray\w+)"', deployment)
     source = (PACKAGE / "transport" / "ray_internals.py").read_text()

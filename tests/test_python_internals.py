@@ -1,5 +1,5 @@
 """The private and undocumented parts of asyncio, logging, pickle and cloudpickle that the package
-relies on. CONTRIBUTING.md lists them. The gate runs this file on each Python that it supports.
+relies on. docs/private-apis.md lists them. The gate runs this file on each supported Python.
 
 Most tests go through the package's own code, which would often not fail if such a part changed: it
 would only find nothing.
