@@ -212,7 +212,7 @@ BROKEN: dict[str, tuple[Callable[[Config], None], type[Exception], str]] = {
 
 
 @pytest.mark.parametrize(("change", "error", "says"), BROKEN.values(), ids=BROKEN.keys())
-def test_ray_refuses_a_broken_copy(
+def test_ray_rejects_a_broken_copy(
     config: Config, change: Callable[[Config], None], error: type[Exception], says: str
 ) -> None:
     change(config)

@@ -101,7 +101,7 @@ def test_the_architecture_lists_all_layers_in_order_with_their_rooms() -> None:
     assert list(listed) == [layer for layer in LAYERS if layer in listed]
 
 
-def test_the_folders_of_the_tests_are_those_of_the_package_or_listed_exceptions() -> None:
+def test_the_folders_of_the_tests_mirror_the_package_or_are_listed_exceptions() -> None:
     packages = {path.parent.relative_to(PACKAGE) for path in PACKAGE.rglob("__init__.py")}
     tests = ROOT / "tests"
     folders = {path.parent.relative_to(tests) for path in tests.rglob("test_*.py")}

@@ -21,7 +21,7 @@ WITHOUT_SUBJECT = re.compile(
 )
 
 
-def test_no_docstring_begins_by_referring_to_another() -> None:
+def test_no_docstring_starts_by_referring_to_another() -> None:
     """Instead of "That of a step.", write "The checkpoint of a step."."""
     found = [
         f"{path}: {line.strip()}"

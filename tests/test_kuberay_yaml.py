@@ -371,7 +371,7 @@ BROKEN: dict[str, tuple[Callable[[Config], None], str]] = {
 
 
 @pytest.mark.parametrize(("breaks", "says"), BROKEN.values(), ids=BROKEN.keys())
-def test_a_broken_copy_is_refused(
+def test_a_broken_copy_is_rejected(
     config: Config, breaks: Callable[[Config], None], says: str
 ) -> None:
     broken = copy.deepcopy(config)

@@ -94,7 +94,7 @@ def test_an_error_fails_a_tour(source: str, code: int) -> None:
     assert subprocess.call([sys.executable, "-m", "tests", *program(source)], cwd=ROOT) == code
 
 
-def test_a_test_fails_with_the_marker_that_it_lacks(tmp_path: Path) -> None:
+def test_a_test_fails_and_names_its_missing_marker(tmp_path: Path) -> None:
     (tmp_path / "test_disks.py").write_text(TESTS)
     hooks = "from tests.conftest import pytest_runtest_teardown, pytest_sessionstart"
     (tmp_path / "conftest.py").write_text(hooks)

@@ -152,7 +152,7 @@ class Large:
 
 
 @pytest.mark.ray
-def test_an_island_goes_on_with_its_release(site: Path) -> None:
+def test_an_island_continues_with_its_release(site: Path) -> None:
     program = Program(site, "local")
     try:
         program.ask(f"exec({ISLAND!r})")

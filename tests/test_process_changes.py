@@ -121,7 +121,7 @@ def test_an_import_that_outlasts_its_island_leaves_no_changes(project, monkeypat
 
 
 @pytest.mark.parametrize("option", ["reload", "replay"])
-def test_an_island_that_is_refused_keeps_no_changes(option):
+def test_an_island_that_is_rejected_keeps_no_changes(option):
     library = SimpleNamespace(name="own")
     with pytest.raises(InvalidArgument):
         testing.island(**{option: "yes"})

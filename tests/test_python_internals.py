@@ -166,7 +166,7 @@ def test_as_completed_calls_set_by_its_name(iterable_of: Callable[[Any], Any]) -
     assert started == list(range(MANY))
 
 
-def test_as_completed_gives_finished_futures_their_callbacks_at_once() -> None:
+def test_as_completed_gives_finished_futures_their_callbacks_immediately() -> None:
     async def main() -> list[int]:
         futures = [asyncio.Future[int]() for _ in range(MANY)]
         for number, future in enumerate(futures):
@@ -378,7 +378,7 @@ def serve(protocol: type[asyncio.Protocol], data: bytes) -> Any:
         return loop.run_until_complete(asyncio.wait_for(result, SOON_S))
 
 
-def test_max_size_limits_what_a_transport_receives_at_once() -> None:
+def test_max_size_limits_what_a_transport_receives_in_one_read() -> None:
     class Receiver(LineEnd):
         def data_received(self, data: bytes) -> None:
             self.close()
@@ -387,7 +387,7 @@ def test_max_size_limits_what_a_transport_receives_at_once() -> None:
     assert serve(Receiver, bytes(RECEIVE_BYTES + 1)) == RECEIVE_BYTES
 
 
-def test_a_transport_that_is_aborted_at_once_leaves_all_data_to_a_copy_of_its_socket() -> None:
+def test_a_transport_that_is_aborted_immediately_leaves_all_data_to_a_copy_of_its_socket() -> None:
     class BeforeTls(asyncio.Protocol):
         def connection_made(self, transport: Any) -> None:
             self.copy = transport.get_extra_info("socket").dup()
@@ -649,7 +649,7 @@ def test_the_pickle_of_a_class_shows_its_fields_bases_and_members(cls: type) -> 
 
 
 @pytest.mark.parametrize("name", ["get_price", "Tagged", "State"])
-def test_the_functions_that_make_code_begin_with_make(shop: Any, pickling: Any, name: str) -> None:
+def test_the_functions_that_make_code_start_with_make(shop: Any, pickling: Any, name: str) -> None:
     with by_value._by_value():
         make, *_ = pickling.Pickler(BytesIO()).reducer_override(getattr(shop, name))
     assert by_value.makes_code(make.__module__, make.__name__)

@@ -49,7 +49,7 @@ def shown_in(transcript: str) -> list[str]:
     return [line for line in transcript.splitlines() if not line.startswith("$ ")]
 
 
-def test_the_first_program_goes_on_after_it_was_killed(tmp_path: Path) -> None:
+def test_the_first_program_resumes_after_it_was_killed(tmp_path: Path) -> None:
     (tmp_path / "order.py").write_text(ORDER)
     printed = follow_transcript(EMBEDDED, [sys.executable, "-W", "error"], tmp_path)
     assert "Killed" in printed

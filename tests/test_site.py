@@ -73,7 +73,7 @@ def test_every_method_that_is_called_through_the_log_has_a_docstring(package: An
                 assert member.docstring is not None, f"{name}.{member.name}"
 
 
-def test_a_member_that_the_reference_lacks_is_found() -> None:
+def test_a_member_missing_from_the_reference_is_found() -> None:
     """The build of the site makes this check for all entries."""
     entries = {"paxos_ray.ActorContext": "^_", "paxos_ray.StepContext": "^_|^emit$"}
     anchors = {"paxos_ray.ActorContext.key", "paxos_ray.StepContext.checkpoint"}

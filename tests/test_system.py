@@ -207,7 +207,7 @@ def test_the_peak_of_memory_is_in_bytes_on_both_systems(monkeypatch: pytest.Monk
 
 
 @pytest.mark.usefixtures("either")
-def test_a_process_is_known_until_it_ends(child: subprocess.Popen[bytes]) -> None:
+def test_a_process_is_known_until_it_exits(child: subprocess.Popen[bytes]) -> None:
     pid = child.pid
     identity = system.process_identity(pid)
     assert identity == system.process_identity(pid) != [pid]
@@ -223,7 +223,7 @@ def test_a_process_is_known_until_it_ends(child: subprocess.Popen[bytes]) -> Non
 
 
 @pytest.mark.usefixtures("hidden")
-def test_a_process_does_not_count_as_ended_if_ps_fails() -> None:
+def test_a_process_does_not_count_as_exited_if_ps_fails() -> None:
     with pytest.raises(OSError, match="ps failed"):
         system.process_identity(-5)
 

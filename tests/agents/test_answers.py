@@ -188,18 +188,18 @@ def test_a_kill_at_each_step_and_later_replays_change_nothing(island, start, str
         "build(output_type=[str, Offer])",
     ],
 )
-def test_without_a_check_the_text_comes_at_once(start, code, monkeypatch):
+def test_without_a_check_the_text_arrives_immediately(start, code, monkeypatch):
     monkeypatch.setattr(output, "JOIN_INTERVAL_S", 600)
     run = start(code)
     assert [item.value["text"] for item in run.follow()] == ["Y", "ou get 90% off."]
 
 
-def test_early_text_that_is_accepted_as_it_is_stays(start):
+def test_early_text_that_is_accepted_unchanged_is_kept(start):
     run = start("build(scripted(['Fine.'])).output_validator(check)", stream="early")
     assert received(run) == shown_text(run) == "Fine."
 
 
-def test_agents_that_run_at_once_or_in_a_tool_have_their_own_checks(island, start):
+def test_agents_that_run_concurrently_or_in_a_tool_have_their_own_checks(island, start):
     code = """
         inner = build()
         inner.output_validator(check)
@@ -265,7 +265,7 @@ def test_followers_get_an_answer_that_a_hook_submits(start):
     assert run.result(SOON_S) == shown_text(run) == "Submitted."
 
 
-def test_the_answer_of_a_hook_needs_no_request(start):
+def test_an_answer_from_a_hook_needs_no_request(start):
     run = start("""
         async def refuse(ctx, *, request_context, handler):
             return ModelResponse([TextPart("No.")])
@@ -425,6 +425,6 @@ def test_a_structured_agent_still_announces_its_tools(start):
 
 
 @pytest.mark.parametrize("options", [{"stream_json": 1}, {"stream_json": True, "stream": False}])
-def test_wrong_options_are_refused(options):
+def test_invalid_options_are_rejected(options):
     with pytest.raises(paxos_ray.InvalidArgument, match="stream_json"):
         PaxosDurability(**options)

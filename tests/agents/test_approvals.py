@@ -117,7 +117,7 @@ def test_concurrent_agents_get_their_own_answers(island, deploy):
     assert run.result(SOON_S) == ["Done: call_0", "Done: call_0, call_1"]
 
 
-def test_a_call_without_an_answer_is_denied_in_the_end(island, deploy):
+def test_a_call_without_a_response_is_eventually_denied(island, deploy):
     run = deploy(options="approval_timeout_s=3600")["ann"].ask.start("refund refund")
     approve(run)
     island.advance(3_600_000)

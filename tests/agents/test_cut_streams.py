@@ -103,14 +103,14 @@ def ask(island, project, provider, monkeypatch):
         "FallbackModel(WrapperModel(chat()), chat('llama3'))",
     ],
 )
-def test_a_cut_answer_is_asked_for_again(ask, model, caplog):
+def test_a_truncated_answer_is_requested_again(ask, model, caplog):
     run = ask(model)
     assert run.result(SOON_S) == shown_text(run) == WHOLE
     assert attempts(run) == [("agent.model", 2)]
     assert "finish reason" not in caplog.text
 
 
-def test_the_flag_has_the_cut_answer_of_any_server_asked_for_again(ask):
+def test_the_flag_requests_a_truncated_answer_again_from_any_server(ask):
     assert ask("chat('llama3', OllamaProvider, flag=True)", is_known=False).result(SOON_S) == WHOLE
 
 
@@ -132,7 +132,7 @@ def test_a_provider_is_known_by_its_address(system, url, is_known):
     assert streams.sends_reasons(SimpleNamespace(system=system, base_url=url)) == is_known
 
 
-def test_half_an_answer_is_never_the_result(ask):
+def test_a_partial_answer_is_never_the_result(ask):
     run = ask("chat()", cuts=3)
     with pytest.raises(ModelConnectionError, match="finish_reason"):
         run.result(SOON_S)
@@ -159,7 +159,9 @@ def test_the_users_model_is_not_changed_and_keeps_its_state(ask):
         ("chat(flag=False)", 1, 0),
     ],
 )
-def test_the_answer_of_another_provider_counts_with_a_warning(ask, model, cuts, warnings, caplog):
+def test_an_answer_from_another_provider_is_accepted_with_a_warning(
+    ask, model, cuts, warnings, caplog
+):
     run = ask(model, cuts, is_known=False)
     assert run.result(SOON_S) == ("You get 5% " if cuts else WHOLE)
     assert caplog.text.count(f"in run {run.id!r} has no finish reason") == warnings

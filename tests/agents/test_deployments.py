@@ -77,7 +77,7 @@ def script(monkeypatch, text):
     return module
 
 
-def test_a_global_agent_of_a_script_is_refused(island, monkeypatch):
+def test_a_global_agent_of_a_script_is_rejected(island, monkeypatch):
     with pytest.raises(paxos_ray.InvalidClass, match=r"agent.*source=True"):
         island.actors("chats", script(monkeypatch, source()).Chat)
 
@@ -95,7 +95,7 @@ def test_a_script_can_build_its_agent_in_the_method(island, monkeypatch):
     assert chats["ann"].ask("draw") == "Done: drawn"
 
 
-def test_a_run_of_a_script_goes_on_without_the_class_of_a_result(island, monkeypatch):
+def test_a_run_of_a_script_continues_without_the_class_of_a_result(island, monkeypatch):
     text = source("""
         @dataclasses.dataclass
         class Picture:

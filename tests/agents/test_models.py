@@ -38,7 +38,7 @@ def test_a_kill_repeats_only_the_interrupted_request(island, deploy, provider):
         assert list(emitted(run, kind)) == [{"type": kind, "tool": "find", "call": "call_0"}]
 
 
-def test_a_model_in_the_shared_loop_ends_with_its_host(island, deploy, provider, monkeypatch):
+def test_a_model_in_the_shared_loop_stops_with_its_host(island, deploy, provider, monkeypatch):
     chat = deploy("paxos_ray.hosted(shared_loop=True)(Chat)")["ann"]
     chat.ask("hello")
     with Provider() as other:  # as in the next test of a user, which has the same loop
@@ -173,7 +173,7 @@ def test_run_stream_and_a_fallback_model(deploy, provider):
         {"stream": "no"},
     ],
 )
-def test_wrong_options_are_refused_at_once(options):
+def test_invalid_options_are_rejected_immediately(options):
     with pytest.raises(paxos_ray.InvalidArgument):
         PaxosDurability(**options)
 

@@ -201,7 +201,7 @@ def plan(messages, info):
     [FunctionModel(plan), FallbackModel(FunctionModel(plan)), TestModel(call_tools=["whose"])],
     ids=lambda model: type(model).__name__,
 )
-def test_the_captured_messages_are_those_of_a_plain_run_through_kills(module, model, reload):
+def test_the_captured_messages_match_a_plain_run_despite_kills(module, model, reload):
     with module.agent.override(model=model, deps="Ann", instructions="Be brief"):
         with capture_run_messages() as expected:
             answer = asyncio.run(module.answer("hello"))

@@ -68,7 +68,7 @@ def test_calls_of_an_mcp_server_are_steps(mcp_url, island, deploy):
     assert attempts(run).count(("agent.reserve", 1)) == 2
 
 
-def test_the_results_of_an_mcp_server_are_those_of_a_plain_agent(mcp_url, island, project):
+def test_mcp_server_results_match_a_plain_agent(mcp_url, island, project):
     code = f"""
         from pydantic_ai.mcp import MCPToolset
         from pydantic_ai.models.test import TestModel
@@ -272,7 +272,7 @@ class Adding(capabilities.AbstractCapability):
 
 
 @pytest.mark.parametrize("code", ["toolsets = [Own()]", "others = [Adding()]"])
-def test_a_toolset_that_each_replay_would_call_is_refused(deploy, code):
+def test_a_toolset_that_every_replay_would_call_is_rejected(deploy, code):
     with pytest.raises(paxos_ray.InvalidArgument, match="DynamicToolset"):
         deploy(before=OWN_TOOLSET + code)["ann"].ask("book")
     assert outside.notes == []
@@ -288,7 +288,7 @@ def test_a_toolset_of_any_class_gets_steps_within_a_dynamic_one(deploy):
 @pytest.mark.parametrize(
     "option", ["max_concurrency=1", "max_tool_concurrency=pydantic_ai.ConcurrencyLimiter(1)"]
 )
-def test_a_limiter_that_runs_would_share_is_refused_before_any_load(deploy, option):
+def test_a_limiter_that_runs_would_share_is_rejected_before_any_load(deploy, option):
     chats = deploy(f"agent = Agent('test', {option}, capabilities=[PaxosDurability()])")
     with pytest.raises(paxos_ray.InvalidArgument, match="max_runs"):
         chats["ann"].ask("hello")

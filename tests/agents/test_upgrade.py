@@ -61,7 +61,7 @@ def request(port, path, body=None, key=None):
         return response.status, json.loads(response.read() or "null")
 
 
-def test_an_application_goes_on_through_a_live_upgrade(tmp_path, provider):
+def test_an_application_continues_through_a_live_upgrade(tmp_path, provider):
     def load(client, price):
         package = tmp_path / "checkouts" / str(price) / "desk"
         package.mkdir(parents=True)

@@ -107,7 +107,7 @@ agent = Agent(FunctionModel(ask_for_all), capabilities=[PaxosDurability(stream=F
     ],
     ids=["function", "detached", "dynamic"],
 )
-def test_values_are_those_of_a_plain_agent_also_in_a_replay(island, project, tools, caplog):
+def test_values_match_a_plain_agent_even_in_a_replay(island, project, tools, caplog):
     module = release(project, KINDS.replace("TOOLS", tools), CLASSES)
     asyncio.run(module.answer("hello"))
     expected_by_model, expected = outside.notes

@@ -118,7 +118,7 @@ def test_an_operation_that_no_client_has_made_is_found() -> None:
     assert any("belongs to no client" in error for error in check.wrong)
 
 
-def test_a_wrong_answer_is_found() -> None:
+def test_a_wrong_result_is_detected() -> None:
     check = checks.exactly_once(private_calls((1, 1), (2, 2)), log_of([(1, (1, 2))]))
     assert any("returned 2 instead of 3" in error for error in check.wrong)
 

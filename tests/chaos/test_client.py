@@ -35,7 +35,7 @@ def make_reporter() -> tuple[Any, Reporter]:
     return ledger, Reporter(ledger)
 
 
-def test_a_call_is_announced_at_once() -> None:
+def test_a_call_is_announced_immediately() -> None:
     ledger, reporter = make_reporter()
     assert reporter.announce([CALL])
     assert ledger.reports == [CALL]

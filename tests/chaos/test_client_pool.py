@@ -112,7 +112,7 @@ def test_clients_get_the_credentials_of_the_island(
     assert asked == [("shop", CREDENTIALS)] * 3
 
 
-def test_started_clients_end_if_others_cannot_be_started(
+def test_started_clients_stop_if_others_cannot_be_started(
     cluster: FakeCluster,
 ) -> None:
     cluster.room = 2

@@ -266,7 +266,7 @@ def test_only_nodes_of_the_driver_are_broken() -> None:
     assert set(driver.done) <= {"heal"}
 
 
-def test_unavailable_faults_are_refused_with_their_requirements() -> None:
+def test_unavailable_faults_are_rejected_with_their_requirements() -> None:
     with pytest.raises(FaultRefused) as refused:
         faults.check(("kill", "partition", "node", "rpc"), FakeTarget(status()))
     message = str(refused.value)
@@ -278,22 +278,22 @@ def test_unavailable_faults_are_refused_with_their_requirements() -> None:
     assert "kill: " not in message
 
 
-def test_every_kind_can_begin_or_lasts_for_the_whole_run() -> None:
+def test_every_kind_can_start_or_lasts_for_the_whole_run() -> None:
     assert {*FAULTS, *LASTING} == {*ALL_KINDS}
 
 
-def test_available_faults_are_not_refused() -> None:
+def test_available_faults_are_not_rejected() -> None:
     target = FakeTarget(status(citizens=1), FakeDriver())
     faults.check(KINDS, target)
 
 
-def test_a_driver_of_another_cluster_is_refused() -> None:
+def test_a_driver_for_another_cluster_is_rejected() -> None:
     target = FakeTarget(status(), FakeDriver())
     target.breakable = ("192.168.0.1",)
     with pytest.raises(FaultRefused, match="no node in this cluster"):
         faults.check(("partition",), target)
 
 
-def test_the_document_and_the_refusal_show_the_same_variable() -> None:
+def test_the_document_and_the_rejection_show_the_same_variable() -> None:
     document = Path(__file__).parents[2] / "docs" / "chaos.md"
     assert f"export {RPC}='{RPC_EXAMPLE}'" in document.read_text()

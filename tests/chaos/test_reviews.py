@@ -65,5 +65,5 @@ def test_an_audit_of_real_runs(monkeypatch):
     assert checks["messages once"].says == "9 messages of runs"
 
 
-def test_runs_that_never_end_are_named(monkeypatch):
+def test_runs_that_never_finish_are_reported(monkeypatch):
     assert audit(Silent, monkeypatch, 0.2)["runs finished"].wrong[0].startswith("run ann/")

@@ -65,7 +65,7 @@ def test_faults_that_last_for_the_whole_run_are_in_no_round() -> None:
 
 
 @pytest.mark.parametrize("kinds", [(), ("kill", "flood")])
-def test_no_faults_and_unknown_faults_are_refused(kinds: tuple[str, ...]) -> None:
+def test_no_faults_and_unknown_faults_are_rejected(kinds: tuple[str, ...]) -> None:
     with pytest.raises(ValueError, match=r"unknown faults: flood|no faults were specified"):
         next(rounds(1, kinds))
 

@@ -21,7 +21,7 @@ def started(title: str) -> subprocess.Popen[bytes]:
     return process
 
 
-def test_an_actor_is_killed_and_an_ended_process_is_ignored() -> None:
+def test_an_actor_is_killed_and_an_exited_process_is_ignored() -> None:
     with started("ray::Citizen") as process:
         kill(process.pid)
         assert process.wait(60) == -signal.SIGKILL

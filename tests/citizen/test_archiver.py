@@ -85,7 +85,7 @@ def test_the_snapshot_of_a_failed_state_is_freed_without_the_garbage_collector(
         until(lambda: fills and fills[0]() is None)
 
 
-def test_the_leader_finishes_beside_a_state_that_is_under_way(
+def test_the_leader_finishes_while_a_state_upload_is_in_progress(
     running: Citizen, tmp_path: Path
 ) -> None:
     begun, go_on = threading.Event(), threading.Event()
@@ -125,7 +125,7 @@ def test_files_that_cannot_be_deleted_do_not_stop_it(
 
 
 @pytest.mark.parametrize("amid_a_step", [False, True])
-def test_a_citizen_that_comes_back_does_not_begin_anew(
+def test_a_returning_citizen_does_not_start_over(
     running: Citizen, tmp_path: Path, amid_a_step: bool
 ) -> None:
     """It was paused, and has the state by a snapshot now. Another one is on duty."""

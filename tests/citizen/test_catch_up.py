@@ -153,7 +153,7 @@ def test_it_gives_up_its_state_if_no_donor_has_the_entries(pair: Pair) -> None:
     assert unseal(pair.b.turn(OWNER, 0)).donor == "a"
 
 
-def test_a_small_state_is_given_up_at_once(pair: Pair) -> None:
+def test_a_small_state_is_abandoned_immediately(pair: Pair) -> None:
     pair.b.citizen.persistence.disk.kept_log.limit = 0
     assert isinstance(pair.send_gap(), Received)
     assert not pair.b.testify(None).stateful
@@ -177,7 +177,7 @@ def test_a_citizen_that_retires_stops_reading(pair: Pair) -> None:
     assert [each.top for each in holdings] == [report_of(pair.b).top]
 
 
-def test_it_reads_no_further_while_entries_wait_for_a_checkpoint(
+def test_it_stops_reading_while_entries_wait_for_a_checkpoint(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stored, unapplied = pair.b.citizen.persistence, []

@@ -22,7 +22,7 @@ from tests.support.soon import SOON_S, until
 pytestmark = pytest.mark.slow
 
 
-def test_entries_wait_at_the_bound_of_the_changes_and_are_all_answered(voter, monkeypatch):
+def test_entries_wait_at_the_change_limit_and_all_get_a_response(voter, monkeypatch):
     bound = 100_000
     monkeypatch.setattr(changed_rows, "MIN_WAIT_BYTES", bound)
     voter.convert()
@@ -94,7 +94,7 @@ def test_a_restart_ignores_the_checkpoint_whose_rows_were_not_committed(voter, m
 @pytest.mark.parametrize(
     "step", [(SqliteTransaction, "put"), (Disk, "adopt")], ids=["put", "adopt"]
 )
-def test_a_conversion_that_was_killed_begins_again(voter, monkeypatch, step):
+def test_a_conversion_that_was_killed_starts_over(voter, monkeypatch, step):
     whole = voter.endpoints.save()
     voter.add_keys()
     restarted = voter.killed_in_a_checkpoint(monkeypatch, *step)
@@ -124,7 +124,7 @@ def test_a_conversion_that_fills_the_disk_leaves_the_old_file_usable(voter, monk
     assert voter.digest() == before
 
 
-def test_a_checkpoint_needs_room_to_write_its_journal_into_the_file(voter, monkeypatch):
+def test_a_checkpoint_needs_space_to_write_its_journal_into_the_file(voter, monkeypatch):
     voter.add_keys()
     voter.endpoints.save()
     voter.add_keys()
@@ -136,7 +136,7 @@ def test_a_checkpoint_needs_room_to_write_its_journal_into_the_file(voter, monke
 
 
 @pytest.mark.may_log("this citizen is stopping permanently")
-def test_the_scan_ends_a_citizen_that_lacks_a_row(voter, monkeypatch):
+def test_the_scan_stops_a_citizen_that_is_missing_a_row(voter, monkeypatch):
     voter.convert()
     directory = voter.copy_files()
     with closing(connect(directory / voter.state.state_file.path.name)) as db, db:

@@ -86,7 +86,7 @@ def state_of(citizen: CitizenEndpoints) -> Any:
     return report._replace(role="", **dict.fromkeys(measured))
 
 
-def test_a_request_is_answered() -> None:
+def test_a_request_gets_a_response() -> None:
     newcomer = citizen("b")
     _, request = request_to(newcomer)
     assert isinstance(unseal(newcomer.receive(request)), Received)
@@ -137,7 +137,7 @@ def test_a_forged_request_is_denied(change: dict[str, Any]) -> None:
     assert isinstance(unseal(newcomer.receive(sealed)), Received)
 
 
-def test_no_request_gets_no_answer() -> None:
+def test_without_a_request_there_is_no_response() -> None:
     assert citizen("b").receive(None) is None
 
 
@@ -151,13 +151,13 @@ def test_replies_to_an_unknown_pulse_are_ignored() -> None:
     assert isinstance(unseal(newcomer.receive(request)), Received)
 
 
-def test_a_citizen_that_is_not_the_leader_answers_retry() -> None:
+def test_a_citizen_that_is_not_the_leader_responds_with_retry() -> None:
     other = citizen("b")
     answer = turn(other.turn(OWNER, 0, seal([RelayedCall(7, WRITE, encode_open(1000))])))
     assert [(result.number, result.status) for result in answer.results] == [(7, "retry")]
 
 
-def test_a_leader_with_a_full_log_refuses_writes_and_answers_reads() -> None:
+def test_a_leader_with_a_full_log_rejects_writes_and_serves_reads() -> None:
     limits = Limits(log_bytes=ENTRY_HEFT + 64 + 1)  # full with the government and one entry
     identity = Identity("leader", "republic", "republic", True)
     leader = CitizenEndpoints(identity, Settings(limits=limits), TargetSize(1, 1))
@@ -173,7 +173,9 @@ def test_a_leader_with_a_full_log_refuses_writes_and_answers_reads() -> None:
     assert state_of(leader) == before
 
 
-def test_it_wants_its_next_turn_at_once_while_it_hurries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_wants_its_next_turn_immediately_while_it_hurries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     leader = citizen("a", founder=True)
     assert not turn(leader.turn(OWNER, 0)).urgent
     monkeypatch.setattr(Legislator, "hurries", True)
@@ -265,7 +267,7 @@ def await_loaded(newcomer: CitizenEndpoints) -> None:
     until(lambda: not newcomer.loading().doing)
 
 
-def test_a_leader_provides_several_snapshots_at_once() -> None:
+def test_a_leader_provides_several_snapshots_concurrently() -> None:
     leader = citizen("leader", founder=True)
     numbers = [begin_snapshot(leader) for _ in range(MAX_REQUESTS)]
     for number in numbers:
@@ -292,7 +294,7 @@ def carry(leader: CitizenEndpoints, newcomer: CitizenEndpoints, id: str = "b") -
         answer = turn(leader.sent(OWNER, answer.bundle.key, 0, replies))
 
 
-def test_a_citizen_answers_while_it_installs_a_large_snapshot(
+def test_a_citizen_responds_while_it_installs_a_large_snapshot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise it would be considered dead during a long installation."""
@@ -454,7 +456,7 @@ def test_a_recovery_from_a_shared_snapshot_is_complete() -> None:
     assert decode_replies(unseal(result.value).replies)[0].value == 3
 
 
-def test_a_recovery_from_an_incomplete_snapshot_is_refused() -> None:
+def test_a_recovery_from_an_incomplete_snapshot_is_rejected() -> None:
     replica = Replica()
     replica.apply(Entry(Position(1, 1), NOTHING, 0, encode_open(10**6)))
     initial = InitialState(pieces_of(replica), (), 1_000_000, Position(1, 2))
@@ -481,7 +483,7 @@ def test_an_invalid_read_does_not_affect_others() -> None:
 
 
 @pytest.mark.may_log("this citizen is stopping: MemoryError")
-def test_a_process_that_has_applied_half_an_entry_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_process_that_has_applied_half_an_entry_exits(monkeypatch: pytest.MonkeyPatch) -> None:
     ended: list[bool] = []
     monkeypatch.setattr(applied_log, "end_process", lambda: ended.append(True))
     leader = citizen("leader", founder=True)

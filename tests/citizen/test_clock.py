@@ -35,7 +35,7 @@ def test_time_in_which_a_citizen_was_busy_does_not_count(setup: Setup) -> None:
     assert setup.clock.now() == BEAT_MS
 
 
-def test_the_citizen_s_own_busy_time_is_excluded_before_that_of_others(setup: Setup) -> None:
+def test_the_citizens_own_busy_time_is_excluded_first(setup: Setup) -> None:
     setup.ms = 5_000
     setup.clock.exclude(400)  # by another thread, before the citizen reads the clock
     assert setup.clock.now() == BEAT_MS

@@ -138,7 +138,7 @@ def test_damage_that_sqlite_reports_again_after_a_restart_is_final(voter, own):
 
 @pytest.mark.usefixtures("own")
 @pytest.mark.parametrize("is_record_stale", [False, True])
-def test_the_scan_goes_on_after_a_restart(voter, monkeypatch, is_record_stale):
+def test_the_scan_resumes_after_a_restart(voter, monkeypatch, is_record_stale):
     monkeypatch.setattr("paxos_ray.machines.stored.file_rows.PAGE", 20)
     steps = scan(voter)
     for _ in range(steps // 3):

@@ -34,7 +34,7 @@ def test_a_forked_copy_returns_its_result_or_its_error() -> None:
         start_in_fork(lambda: b"%d" % (1 // 0))()
 
 
-def test_a_copy_whose_result_is_not_wanted_is_ended() -> None:
+def test_a_copy_whose_result_is_not_wanted_is_stopped() -> None:
     before = children_of(os.getpid())
     wait = start_in_fork(lambda: time.sleep(LIMIT_S) or b"")
     (copy,) = children_of(os.getpid()) - before

@@ -81,7 +81,7 @@ def test_the_process_of_an_object_works_with_high_descriptors() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("free", [0, 1, 2])
-def test_a_copy_that_lacks_descriptors_leaks_none(free: int) -> None:
+def test_a_copy_that_runs_out_of_descriptors_leaks_none(free: int) -> None:
     before = open_files()
     with crowded(free), pytest.raises(OSError, match="Too many open files"):
         start_in_fork(lambda: b"")

@@ -101,7 +101,7 @@ def crash_with_full_journals(voter):
     return voter.copy_files()
 
 
-def test_an_earlier_release_that_refuses_the_files_does_not_spoil_them(voter, tmp_path):
+def test_an_earlier_release_that_rejects_the_files_does_not_spoil_them(voter, tmp_path):
     voter.convert()
     folder = crash_with_full_journals(voter)
     for path in databases_in(folder):

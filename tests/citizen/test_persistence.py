@@ -60,7 +60,7 @@ def test_an_older_checkpoint_does_not_replace_a_newer_one(
 
 
 @pytest.mark.usefixtures("cluster")
-def test_an_island_is_not_recovered_without_room_for_its_state(
+def test_an_island_is_not_recovered_without_space_for_its_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the survivors' files would be deleted, and the state be in memory only."""
@@ -127,7 +127,7 @@ def test_a_checkpoint_waits_until_the_log_has_obsolete_states(
         assert is_checkpointing_after(0, b"")
 
 
-def test_a_log_is_not_compared_with_a_state_that_lacks_its_end(
+def test_a_log_is_not_compared_with_a_state_that_is_missing_its_end(
     due: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(due, "_try_checkpoint", lambda: None)

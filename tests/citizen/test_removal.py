@@ -46,7 +46,7 @@ def test_it_reports_no_error_before_it_is_killed(tmp_path, work):
 
 
 @pytest.mark.may_log("cannot write its file")
-def test_it_ends_if_nobody_kills_it(tmp_path):
+def test_it_exits_if_nobody_kills_it(tmp_path):
     ended = run(tmp_path, "write", SOON_S)
     assert ended.returncode == 1
     assert "cannot write its file" in ended.stderr

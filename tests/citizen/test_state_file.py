@@ -103,7 +103,7 @@ def test_a_restored_citizen_purges_its_state_file(
     until(lambda: not restored.state_file.file.has_garbage(needed_after=None))
 
 
-def test_a_checkpoint_without_room_gives_back_what_it_took(
+def test_a_checkpoint_without_space_frees_what_it_used(
     founder: Founder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the disk stays full, and the next checkpoint cannot even write its head."""
@@ -116,7 +116,7 @@ def test_a_checkpoint_without_room_gives_back_what_it_took(
     assert founder.state_file.size_bytes < capacity
 
 
-def test_a_checkpoint_without_room_is_not_repeated_at_once(
+def test_a_checkpoint_without_space_is_not_repeated_immediately(
     founder: Founder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert founder.save()
@@ -130,7 +130,7 @@ def test_a_checkpoint_without_room_is_not_repeated_at_once(
     assert not founder.persistence._is_checkpointing
 
 
-def test_the_file_of_an_interrupted_conversion_does_not_take_the_room_of_the_next(
+def test_the_file_of_an_interrupted_conversion_leaves_space_for_the_next(
     founder: Founder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     capacity = 2 * founder.replica.table_bytes
@@ -305,7 +305,7 @@ def test_a_checkpoint_is_due_by_the_time_of_its_replay(
     assert not changes.are_due(founder.replica)
 
 
-def test_a_checkpoint_of_many_steps_has_bounded_room_for_further_changes() -> None:
+def test_a_multi_step_checkpoint_has_bounded_space_for_new_changes() -> None:
     disk = SimpleNamespace(log_weight=0, due_weight=0)
     replica = SimpleNamespace(is_in_file=True, stored=None, table_bytes=0)
     changes = changed_rows.ChangedRows(disk, cache_bytes=64 << 20)
@@ -316,7 +316,7 @@ def test_a_checkpoint_of_many_steps_has_bounded_room_for_further_changes() -> No
 
 
 @pytest.mark.parametrize("fits", [True, False])
-def test_the_room_for_a_copy_includes_that_for_sorting_its_keys(
+def test_the_space_for_a_copy_includes_space_to_sort_its_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fits: bool
 ) -> None:
     """Otherwise it would copy all rows, and fail only then."""
@@ -337,7 +337,7 @@ def test_the_room_for_a_copy_includes_that_for_sorting_its_keys(
     assert fits or not part.builds_index
 
 
-def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
+def test_a_restore_without_space_for_its_rows_fails_with_a_storage_error(
     founder: Founder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert founder.save()
@@ -350,7 +350,7 @@ def test_a_restore_without_room_for_its_rows_fails_with_a_storage_error(
     assert not list((tmp_path / "restored").glob("*.citizen*"))
 
 
-def test_a_checkpoint_that_is_outdated_halfway_does_not_end_the_citizen(tmp_path):
+def test_a_checkpoint_that_is_outdated_halfway_does_not_stop_the_citizen(tmp_path):
     def stop():
         raise Outdated
 

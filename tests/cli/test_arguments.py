@@ -104,7 +104,7 @@ def test_a_command_passes_its_timeout_on(
     assert "nobody answers, within 7 s" in ran.err
 
 
-def test_text_without_a_word_is_wrong_usage(program: Any, tmp_path: Path) -> None:
+def test_text_without_words_is_a_usage_error(program: Any, tmp_path: Path) -> None:
     (tmp_path / "numbers").write_text("1 2 3\n")
     ran = program("demo", tmp_path / "numbers")
     assert (ran.code, ran.err) == (2, "paxos-ray: the text has no words\n")

@@ -155,7 +155,7 @@ def _dies() -> None:
     os.kill(os.getpid(), 9)
 
 
-def test_a_ray_error_without_a_text_is_reported_by_its_name(
+def test_a_ray_error_without_a_message_is_reported_by_its_name(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def get(*_: object, timeout: float | None) -> None:

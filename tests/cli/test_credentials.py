@@ -43,7 +43,7 @@ def test_the_url_of_a_backup_or_archive(
 
 
 @pytest.mark.parametrize("address", ["ray://ann:hunter2@127.0.0.1:1", "ann:hunter2@127.0.0.1:1"])
-def test_a_ray_address_with_a_password_is_refused_unseen(
+def test_a_ray_address_with_a_password_is_rejected_without_being_shown(
     address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The password would go to the name server, as a part of the host name."""

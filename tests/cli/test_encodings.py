@@ -48,7 +48,7 @@ def test_the_same_words_in_every_encoding(
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "mac_roman"])
-def test_a_text_of_an_old_mac(tmp_path: Path, encoding: str) -> None:
+def test_text_with_classic_mac_line_endings(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "text"
     file.write_bytes(TEXT.replace("\n", "\r").encode(encoding))
     assert Counter(words(read_text(file).text)) == EXPECTED
@@ -85,7 +85,7 @@ def test_a_given_encoding_is_used(tmp_path: Path) -> None:
         read_text(file, "utf-8")
 
 
-def test_undecodable_bytes_do_not_end_the_text(tmp_path: Path) -> None:
+def test_undecodable_bytes_do_not_truncate_the_text(tmp_path: Path) -> None:
     file = tmp_path / "text"
     file.write_bytes(b"one \x81 two")
     assert {"one", "two"} <= set(words(read_text(file).text))

@@ -187,7 +187,7 @@ def test_an_actor_is_erased_without_the_program(owner, run):
         "release shop",
     ],
 )
-def test_work_that_needs_the_program_is_refused_without_it(owner, run, line):
+def test_work_that_needs_the_program_is_rejected_without_it(owner, run, line):
     owner.deploy("bell", Bell)
     owner.shutdown()
     result = run(line)
@@ -244,7 +244,7 @@ def test_a_mistake_creates_nothing(embed, program, tmp_path):
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_folder_of_several_citizens_is_refused_and_keeps_its_files(embed, run):
+def test_a_folder_with_several_citizens_is_rejected_and_keeps_its_files(embed, run):
     shutil.copytree(RELEASED / "storage-4" / "shop", "state/shop")
     result = run("status shop")
     assert (result.code, "it has 3 citizens" in result.err) == (Exit.REFUSED, True)
@@ -282,7 +282,7 @@ def test_an_island_with_a_secret_needs_it(embed, run, monkeypatch, is_running):
     assert run("counter increment shop sold").out == "1\n"
 
 
-def test_a_command_of_another_protocol_is_refused(embed, run, monkeypatch):
+def test_a_command_using_another_protocol_is_rejected(embed, run, monkeypatch):
     embed()
     monkeypatch.setattr(command_client, "PROTOCOL", 2)
     result = run("objects shop")

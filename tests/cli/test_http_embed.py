@@ -46,7 +46,7 @@ finally:
         ("--embed state --address head:6379", "leave out"),
     ],
 )
-def test_wrong_options_are_refused(program, tmp_path, monkeypatch, options, advice):
+def test_invalid_options_are_rejected(program, tmp_path, monkeypatch, options, advice):
     monkeypatch.chdir(tmp_path)
     result = program(*HTTP, *options.split())
     assert (result.code, advice in result.err) == (Exit.USAGE, True)

@@ -47,5 +47,5 @@ def test_a_command_of_a_group_imports_no_other_commands() -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in COMMANDS if isinstance(COMMANDS[name], Command)])
-def test_the_summary_in_the_catalogue_is_that_of_the_docstring(name: str) -> None:
+def test_the_summary_in_the_catalogue_matches_the_docstring(name: str) -> None:
     assert COMMANDS[name].summary == COMMANDS[name].load(name).short_help

@@ -148,7 +148,7 @@ def log_command(cluster: str) -> Iterator[tuple[str, ...]]:
 
 
 @pytest.mark.slow
-def test_the_log_command_ends_when_its_reader_does(log_command: tuple[str, ...]) -> None:
+def test_the_log_command_exits_when_its_reader_does(log_command: tuple[str, ...]) -> None:
     """This works even if there are no new entries to print."""
     with start(*log_command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ran:
         assert ran.stdout is not None and ran.stderr is not None
@@ -159,7 +159,7 @@ def test_the_log_command_ends_when_its_reader_does(log_command: tuple[str, ...])
 
 
 @pytest.mark.slow
-def test_sigterm_ends_a_command_cleanly(log_command: tuple[str, ...]) -> None:
+def test_sigterm_stops_a_command_cleanly(log_command: tuple[str, ...]) -> None:
     with start(*log_command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ran:
         assert ran.stdout is not None and ran.stderr is not None
         assert ran.stdout.readline()
@@ -193,7 +193,7 @@ def answered(*arguments: str, answer: str, code: int) -> str:
     return " ".join(output.split())
 
 
-def test_another_broken_pipe_is_not_taken_for_that_of_the_output() -> None:
+def test_another_broken_pipe_is_not_mistaken_for_a_closed_output() -> None:
     """As when the program of an embedded island ends while a command follows its log."""
     code = """
 import os

@@ -152,7 +152,7 @@ def client(coordinator: Coordinator) -> Iterator[Client]:
 
 
 @pytest.mark.parametrize("kind", ["write", "read"])
-def test_after_ctrl_c_during_a_call_others_are_still_answered(kind: str) -> None:
+def test_after_ctrl_c_during_a_call_other_calls_still_complete(kind: str) -> None:
     """Ctrl-C can interrupt the main thread at any moment. (Not before a lock is released, as the
     function of `comes_in_between` could: that file is left out.)"""
     among = (client_module.__file__, event_loop.__file__)
@@ -175,7 +175,7 @@ def test_after_ctrl_c_during_a_call_others_are_still_answered(kind: str) -> None
 
 
 @pytest.mark.parametrize("away", [RpcError("away"), OSError("away"), RuntimeError("away")])
-def test_the_search_for_a_successor_is_repeated_while_ray_does_not_answer(
+def test_the_search_for_a_successor_is_repeated_while_ray_does_not_respond(
     coordinator: Coordinator, client: Client, names: Names, away: Exception
 ) -> None:
     names.away = away
@@ -190,7 +190,7 @@ def test_the_search_for_a_successor_is_repeated_while_ray_does_not_answer(
 
 
 @pytest.mark.may_log("unexpected error in the client; continuing: ZeroDivisionError")
-def test_no_error_ends_the_thread_that_repeats_calls(
+def test_no_error_stops_the_thread_that_repeats_calls(
     coordinator: Coordinator, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rounds: list[int] = []
@@ -205,7 +205,7 @@ def test_no_error_ends_the_thread_that_repeats_calls(
 
 
 @pytest.mark.parametrize("method", ["write", "read"])
-def test_an_answer_of_an_unsupported_version_ends_the_call(
+def test_a_response_with_an_unsupported_version_fails_the_call(
     coordinator: Coordinator, client: Client, method: str
 ) -> None:
     """The answer is from citizens of a later version. The coordinator only passes it on."""
@@ -220,7 +220,7 @@ def test_an_answer_of_an_unsupported_version_ends_the_call(
 @pytest.mark.parametrize(
     "wrong", [b"", seal(ClientAnswer(Position(1, 2), b"none")), answer_with(), answer_with(1, 2)]
 )
-def test_a_call_is_repeated_after_an_unreadable_answer(
+def test_a_call_is_repeated_after_an_unreadable_response(
     coordinator: Coordinator, client: Client, method: str, wrong: bytes
 ) -> None:
     answers = [wrong, answer_with(7)]
@@ -231,7 +231,7 @@ def test_a_call_is_repeated_after_an_unreadable_answer(
 
 
 @pytest.mark.parametrize("method", ["write", "read"])
-def test_a_call_is_repeated_if_its_answer_ends_the_receiving_thread(
+def test_a_call_is_repeated_if_its_response_kills_the_receiving_thread(
     coordinator: Coordinator, client: Client, method: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     exits, saw = [SystemExit("no more")], client.replica_reads.saw
@@ -251,7 +251,7 @@ def test_a_call_is_repeated_if_its_answer_ends_the_receiving_thread(
     until(lambda: client.flow_control.backlog[:2] == (0, 0))
 
 
-def test_closing_a_client_answers_each_pending_call_once(
+def test_closing_a_client_completes_each_pending_call_once(
     coordinator: Coordinator, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answered: list[Response[Any]] = []
@@ -280,7 +280,7 @@ def test_closing_a_client_answers_each_pending_call_once(
     assert len(located) == 1
 
 
-def test_a_call_that_is_being_sent_when_the_client_closes_is_answered(
+def test_a_call_that_is_being_sent_when_the_client_closes_completes(
     coordinator: Coordinator, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     send = client._send
@@ -295,7 +295,7 @@ def test_a_call_that_is_being_sent_when_the_client_closes_is_answered(
 
 
 @pytest.mark.parametrize("method", ["write", "read"])
-def test_a_call_that_comes_just_after_the_client_has_closed_is_answered(
+def test_a_call_that_comes_just_after_the_client_has_closed_completes(
     client: Client, method: str
 ) -> None:
     """The thread that makes it has seen the client open, and adds it to the queue later."""
@@ -409,7 +409,7 @@ def test_a_call_that_cannot_be_encoded_fails_alone(kind: str) -> None:
     client.close(IslandShutDown("the test has ended"))
 
 
-def test_a_query_that_the_leader_refuses_fails_alone(
+def test_a_query_that_the_leader_rejects_fails_alone(
     coordinator: Coordinator, client: Client
 ) -> None:
     def read(body: bytes) -> bytes:
@@ -428,7 +428,7 @@ def test_a_query_that_the_leader_refuses_fails_alone(
 
 
 @pytest.mark.parametrize("kind", ["write", "read"])
-def test_a_late_answer_counts(
+def test_a_late_response_counts(
     coordinator: Coordinator, client: Client, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coordinator.answers["open"] = opens
@@ -440,7 +440,7 @@ def test_a_late_answer_counts(
     assert response.result(SOON_S) == 7
 
 
-def test_a_late_answer_does_not_count_for_a_newer_query() -> None:
+def test_a_late_response_does_not_count_for_a_newer_query() -> None:
     calls = LeaderCalls()
     calls.read(CALL, Response())
     late = calls.next(0.0)

@@ -12,7 +12,7 @@ from tests.support.soon import SOON_S
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
-def test_the_session_goes_on_after_a_placeholder(name: str) -> None:
+def test_the_session_continues_after_a_placeholder(name: str) -> None:
     class Name(StrEnum):
         SOLD = "sold"
 

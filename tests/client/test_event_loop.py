@@ -20,7 +20,7 @@ libc.__cxa_atexit(ctypes.cast(libc.usleep, ctypes.c_void_p), ctypes.c_void_p(100
 """
 
 
-def test_a_timer_that_comes_due_while_the_process_ends_does_not_crash_it() -> None:
+def test_a_timer_that_comes_due_while_the_process_exits_does_not_crash_it() -> None:
     pytest.importorskip("uvloop")
     done = subprocess.run([sys.executable, "-c", ENDING], capture_output=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, b"")

@@ -49,7 +49,7 @@ def asked(client: Any, coroutine: bool) -> None:
 
 
 @pytest.mark.parametrize("coroutine", [False, True])
-def test_the_island_is_asked_until_it_answers(
+def test_the_island_is_polled_until_it_responds(
     monkeypatch: pytest.MonkeyPatch, coroutine: bool
 ) -> None:
     client = Client(OSError("away"), 2)

@@ -31,7 +31,7 @@ def waiting(flow: FlowControl, count: int) -> None:
         pass
 
 
-def test_calls_are_admitted_until_the_limit_is_reached_and_again_when_there_is_room() -> None:
+def test_calls_are_admitted_until_the_limit_is_reached_and_again_when_there_is_space() -> None:
     flow = full()
     assert (flow.weight, flow.calls) == (120, 2)
     flow.leave(60, 1)
@@ -64,7 +64,7 @@ def test_waiting_calls_are_admitted_in_order() -> None:
 
 
 @pytest.mark.parametrize("patience_s", [0.0, 0.01])
-def test_a_call_that_may_not_wait_longer_is_refused_and_leaves_nothing_behind(
+def test_a_call_that_may_not_wait_longer_is_rejected_and_leaves_nothing_behind(
     patience_s: float,
 ) -> None:
     flow = full()
@@ -151,7 +151,7 @@ def test_a_discarded_coroutine_leaves_nothing_behind(its_turn: bool) -> None:
     assert (flow.weight, flow.calls, len(flow._waiters)) == (60, 1, 0)
 
 
-def test_a_coroutine_whose_loop_has_ended_returns_its_capacity_once() -> None:
+def test_a_coroutine_whose_loop_has_stopped_returns_its_capacity_once() -> None:
     flow, loop = full(), asyncio.new_event_loop()
 
     async def come() -> Any:
@@ -167,7 +167,7 @@ def test_a_coroutine_whose_loop_has_ended_returns_its_capacity_once() -> None:
     assert (flow.weight, flow.calls) == (60, 1)
 
 
-def test_the_garbage_collector_may_end_a_waiting_coroutine_at_any_moment() -> None:
+def test_the_garbage_collector_may_close_a_waiting_coroutine_at_any_moment() -> None:
     flow = full()
 
     class Garbage(deque[Any]):
@@ -212,7 +212,7 @@ def test_waiting_calls_are_admitted_when_the_limit_rises_or_the_client_closes() 
     assert flow.enter(1_000_000)
 
 
-def test_waiting_calls_are_refused_when_there_is_no_majority() -> None:
+def test_waiting_calls_are_rejected_when_there_is_no_majority() -> None:
     flow, result = full(), []
 
     def come() -> None:
@@ -249,9 +249,7 @@ def test_waiting_calls_are_refused_when_there_is_no_majority() -> None:
         ((None, 1.5, True), 0),
     ],
 )
-def test_the_weight_of_a_call_is_that_of_its_arguments(
-    arguments: tuple[Any, ...], least: int
-) -> None:
+def test_a_call_weighs_as_much_as_its_arguments(arguments: tuple[Any, ...], least: int) -> None:
     weight = weigh(("object", "method", arguments))
     assert CALL_BYTES + least <= weight <= CALL_BYTES + least + 1_000
 

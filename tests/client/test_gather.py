@@ -87,7 +87,7 @@ def test_waiting_ends_when_enough_responses_have_arrived(wait: Wait) -> None:
 
 
 @both_waits
-def test_the_lack_of_a_majority_is_raised_if_no_other_response_can_arrive(wait: Wait) -> None:
+def test_no_quorum_is_raised_if_no_other_response_can_arrive(wait: Wait) -> None:
     here, there, elsewhere = responses = some(3)
 
     def lack() -> None:
@@ -118,7 +118,7 @@ def test_all_results_in_the_order_given(gather: Callable[..., Any]) -> None:
 
 
 @both_gathers
-def test_the_first_error_is_raised_at_once(gather: Callable[..., Any]) -> None:
+def test_the_first_error_is_raised_immediately(gather: Callable[..., Any]) -> None:
     first, second, third = responses = some(3)
     once_awaited(third, lambda: second.set_error(ValueError("two")))
     with pytest.raises(ValueError, match="two"):
@@ -182,7 +182,7 @@ def test_many_threads_can_wait_for_the_same_responses() -> None:
 
 
 @pytest.mark.slow
-def test_responses_of_an_object_under_test_are_finished_at_once() -> None:
+def test_responses_from_an_object_under_test_complete_immediately() -> None:
     with twice(Inventory, "a", each=1) as stock:
         answers: list[Any] = [stock.add.remote("a"), stock.add.remote("a", 5)]
         assert paxos_ray.wait(answers) == (answers[:1], answers[1:])
@@ -205,6 +205,6 @@ def test_responses_of_an_object_under_test_are_finished_at_once() -> None:
         lambda one: paxos_ray.gather(one, return_exceptions=1),
     ],
 )
-def test_invalid_arguments_are_refused(call: Callable[[Any], Any]) -> None:
+def test_invalid_arguments_are_rejected(call: Callable[[Any], Any]) -> None:
     with pytest.raises(InvalidArgument):
         call(Response())

@@ -65,7 +65,7 @@ def test_many_pieces_that_are_not_taken_are_not_waited_for_one_by_one(
 
 
 @pytest.mark.parametrize("full", [("ann",), ("ann", "cyd")])
-def test_a_value_is_refused_if_no_majority_has_room(full: tuple[str, ...]) -> None:
+def test_a_value_is_rejected_if_no_majority_has_space(full: tuple[str, ...]) -> None:
     class Refused:
         def wait(self, timeout_s: float | None = None) -> bool:
             raise StorageError("values", "the disk is full")

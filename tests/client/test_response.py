@@ -30,7 +30,7 @@ def test_a_timeout_leaves_nothing_behind() -> None:
     assert response.result(SOON_S) == 5
 
 
-def test_a_wait_ends_although_its_time_is_up_before_it_blocks() -> None:
+def test_a_wait_returns_even_if_it_times_out_before_it_blocks() -> None:
     """A signal can take that long, and so can a busy machine."""
     program = """
 import signal, time
@@ -92,7 +92,7 @@ def test_a_callback_may_be_removed_while_callbacks_are_called(interrupted: bool)
     assert result == ["first", "second"]
 
 
-def test_the_answer_may_come_in_the_thread_that_waits_for_it() -> None:
+def test_the_response_may_arrive_in_the_thread_that_waits_for_it() -> None:
     """The garbage collector may run in that thread. An object that it frees may make a call, which
     fails at once."""
 
@@ -114,7 +114,7 @@ def test_a_response_cannot_be_pickled() -> None:
 
 
 @pytest.mark.parametrize("wrong", ["5", -1, float("nan"), True])
-def test_an_invalid_timeout_is_refused(wrong: Any) -> None:
+def test_an_invalid_timeout_is_rejected(wrong: Any) -> None:
     with pytest.raises(InvalidArgument, match="a number of seconds"):
         Response[int]().result(wrong)
 

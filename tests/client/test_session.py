@@ -79,7 +79,7 @@ def test_waiting_operations_share_a_call_and_a_second_call_needs_enough_of_them(
     assert send(session, queue) is None, "two calls are enough"
 
 
-def test_operations_are_acknowledged_up_to_the_first_unanswered_one() -> None:
+def test_operations_are_acknowledged_up_to_the_first_pending_one() -> None:
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
     queue.extend(waiting(PIPELINE_AT))
@@ -92,7 +92,7 @@ def test_operations_are_acknowledged_up_to_the_first_unanswered_one() -> None:
     assert first.responses[1].result() == 2
 
 
-def test_after_a_gap_all_unanswered_operations_are_sent_again_in_one_call() -> None:
+def test_after_a_gap_all_pending_operations_are_resent_in_one_call() -> None:
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
     queue.extend(waiting(PIPELINE_AT))
@@ -139,7 +139,7 @@ def test_operations_keep_their_numbers_when_they_are_sent_again() -> None:
     assert session.acknowledged == 2 + 2 * PIPELINE_AT
 
 
-def test_a_gap_after_operations_that_are_all_answered_ends_the_session() -> None:
+def test_a_gap_after_only_completed_operations_ends_the_session() -> None:
     """A recovery has lost operations that were answered before. The later ones can never be
     applied, however often they are sent."""
     session, queue = ClientSession(NAME), waiting(2)
@@ -207,7 +207,7 @@ class Fails:
 
 @pytest.mark.parametrize("raised", [False, True])
 @pytest.mark.parametrize("answer", [Exits(), Fails()])
-def test_a_result_that_raises_system_exit_is_an_error_and_others_are_answered(
+def test_a_result_that_raises_system_exit_is_an_error_and_other_calls_complete(
     answer: object, raised: bool
 ) -> None:
     session, queue = ClientSession(NAME), waiting(3)
@@ -259,7 +259,7 @@ def test_a_batch_is_limited_in_bytes_too() -> None:
     assert len(send(session, queue).operations) == 3, "and one at the least"
 
 
-def test_operations_are_dropped_when_all_earlier_ones_are_answered() -> None:
+def test_operations_are_dropped_when_all_earlier_ones_have_completed() -> None:
     session, queue = ClientSession(NAME), heavy(2, 70)
     first = send(session, queue)
     queue.extend(heavy(PIPELINE_AT, 5))

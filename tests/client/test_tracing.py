@@ -32,7 +32,7 @@ def attributes(span: ReadableSpan) -> dict[str, Any]:
     return dict(span.attributes or {})
 
 
-def test_a_call_is_a_span_below_that_of_its_caller(island: Any, exported: Any) -> None:
+def test_a_call_is_a_child_span_of_its_caller(island: Any, exported: Any) -> None:
     with trace.get_tracer("shop").start_as_current_span("order") as order:
         island.counter("orders").increment(2)
         island.counter("orders").value()
@@ -77,7 +77,7 @@ def test_an_error_is_in_the_span(island: Any, exported: Any) -> None:
     assert event.name == "exception"
 
 
-def test_a_span_lasts_until_the_answer_even_if_nothing_waits(island: Any, exported: Any) -> None:
+def test_a_span_lasts_until_the_response_even_if_nothing_waits(island: Any, exported: Any) -> None:
     with island.without_quorum():
         response = island.counter("orders").increment.remote(1)
         with pytest.raises(NoQuorum):

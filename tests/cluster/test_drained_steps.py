@@ -103,7 +103,7 @@ def test_a_step_saves_and_continues_on_another_node(
     assert user.call(attempts, name) == [lost, ("completed", None)]
 
 
-def test_a_step_that_fits_no_other_node_stays_to_the_end(
+def test_a_step_that_fits_no_other_node_stays_until_the_end(
     nodes: Cluster, user: Client, name: str, tmp_path: Path
 ) -> None:
     machine = spare_machines(user, name)[0]

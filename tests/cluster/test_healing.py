@@ -149,7 +149,7 @@ def test_a_whole_node_freezes_for_a_moment(
         user.call(work.await_status, NAME)
 
 
-def test_durable_actors_and_their_timers_go_on_without_the_node_of_their_host(
+def test_durable_actors_and_their_timers_continue_without_the_node_of_their_host(
     before: IslandStatus, nodes: Cluster, user: Client
 ) -> None:
     """One node is cut off, and later another one is killed."""

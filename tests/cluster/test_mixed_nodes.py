@@ -142,7 +142,7 @@ def test_all_processes_are_replaced_while_other_work_takes_every_cpu(
     user.call(work.scale, name, 4)
 
 
-def test_processes_that_reserve_cpus_are_replaced_on_a_node_with_room(
+def test_processes_that_reserve_cpus_are_replaced_on_a_node_with_space(
     user: Client, name: str, full: Callable[..., None]
 ) -> None:
     status = launch(user, name, num_cpus=0.1)
@@ -331,7 +331,7 @@ def replace_citizen(name: str, id: str) -> None:
 # -- Ray's autoscaler -----------------------------------------------------------------------------
 
 
-def test_the_autoscaler_releases_a_gpu_node_and_keeps_those_of_the_island(nodes: Cluster) -> None:
+def test_the_autoscaler_releases_a_gpu_node_and_keeps_the_islands_nodes(nodes: Cluster) -> None:
     line = [sys.executable, "-m", "tests.cluster.autoscaled", "releases"]
     ran = subprocess.run(line, capture_output=True, text=True, timeout=5 * SOON_S)
     assert ran.returncode == 0, ran.stderr

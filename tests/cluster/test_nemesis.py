@@ -53,7 +53,7 @@ def test_the_driver_runs_each_command(nodes: Cluster, user: Client) -> None:
         ["melt", "10.77.2.2"],
     ],
 )
-def test_the_driver_refuses_invalid_commands(nodes: Cluster, words: list[str]) -> None:
+def test_the_driver_rejects_invalid_commands(nodes: Cluster, words: list[str]) -> None:
     with pytest.raises(ValueError, match=r"no such node|not understood"):
         nemesis.drive(nodes, words[0], words[1:])
     assert nodes.network.pids(HEAD)

@@ -66,7 +66,7 @@ def test_blocked_packets_are_lost_until_the_network_is_healed(nodes: Cluster) ->
     assert one.call(work.hear, 9001) == "healed"
 
 
-def test_a_node_is_killed_frozen_thawed_and_started_anew(nodes: Cluster) -> None:
+def test_a_node_is_killed_frozen_thawed_and_restarted(nodes: Cluster) -> None:
     machines = nodes.machines
     nodes.freeze(1)
     until(lambda: {state(pid) for pid in nodes.network.pids(1)} == {"T"})

@@ -16,7 +16,7 @@ from tests.cluster.nodes import HEAD, Cluster
 pytestmark = pytest.mark.slow
 
 
-def test_citizens_spread_over_nodes_and_zones_with_the_leader_beside_the_coordinator(
+def test_citizens_spread_over_nodes_and_zones_with_the_leader_next_to_the_coordinator(
     nodes: Cluster, user: Client, name: str
 ) -> None:
     status = user.call(work.launch, name, 3)

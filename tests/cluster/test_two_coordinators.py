@@ -11,7 +11,7 @@ from tests.support.soon import until
 pytestmark = pytest.mark.slow
 
 
-def test_two_coordinators_at_once_do_no_harm(nodes, user, name):
+def test_two_concurrent_coordinators_do_no_harm(nodes, user, name):
     """The new coordinator launches a citizen, and the old one is not told."""
     user.call(work.launch, name, 3)
     before = user.call(work.await_status, name, work.is_settled, 3)

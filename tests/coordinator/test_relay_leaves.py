@@ -16,7 +16,7 @@ from paxos_ray.wire.settings import Settings, TargetSize
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 
-def test_unanswered_and_new_calls_fail_at_once_when_a_relay_leaves() -> None:
+def test_pending_and_new_calls_fail_immediately_when_a_relay_leaves() -> None:
     async def play() -> None:
         relay = Relay(Router("shop", Settings(), "republic"), TargetSize(1, 3))
         relay.ready.set()

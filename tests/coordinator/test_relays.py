@@ -68,7 +68,7 @@ class FakeControlService:
         return await self._answer
 
 
-def test_both_relays_answer_their_clients(perform: Callable[[Play], None]) -> None:
+def test_both_relays_serve_their_clients(perform: Callable[[Play], None]) -> None:
     async def play(cluster: FakeCluster) -> None:
         first, second = await cluster.enter(), await cluster.enter()
         known = first.known
@@ -106,7 +106,7 @@ def test_a_relay_that_hangs_with_a_pulse_of_the_leader_delays_others_only_briefl
 
 
 @pytest.mark.slow
-def test_a_relay_that_gets_no_answers_from_ray_serves_its_clients(
+def test_a_relay_that_gets_no_responses_from_ray_serves_its_clients(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One relay cannot reach the control service, and the other one launches new citizens."""
@@ -144,7 +144,7 @@ def test_a_single_relay_sends_pulses_to_the_citizens_that_it_knows(
     perform(play)
 
 
-def test_a_single_relay_soon_goes_on_at_full_speed(
+def test_a_single_relay_soon_continues_at_full_speed(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It finds out that it is alone, also without clients."""
@@ -161,7 +161,7 @@ def test_a_single_relay_soon_goes_on_at_full_speed(
     perform(play)
 
 
-def test_an_unknown_citizen_is_known_once_ray_has_answered(
+def test_an_unknown_citizen_is_known_once_ray_has_responded(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     control_service = FakeControlService(monkeypatch)

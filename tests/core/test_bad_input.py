@@ -117,7 +117,7 @@ def test_the_time_of_a_founding_must_be_an_integer(
         (InvalidArgument, lambda legislator: legislator.join(9_000, None, "x")),
     ],
 )
-def test_a_founding_that_is_refused_changes_nothing(
+def test_a_rejected_founding_changes_nothing(
     error: type[PaxosError], call: Callable[[Any], Any]
 ) -> None:
     fresh = Legislator("z")
@@ -200,7 +200,7 @@ def test_misuse_raises_and_changes_nothing(
         ),
     ],
 )
-def test_a_leader_refuses_and_changes_nothing(
+def test_a_leader_rejects_invalid_input_and_changes_nothing(
     why: str, call: Callable[[Legislator, int], Any]
 ) -> None:
     island = make_island()
@@ -224,7 +224,7 @@ def test_a_leader_refuses_and_changes_nothing(
     ],
 )
 @pytest.mark.parametrize("id", ["b", "d", "f"])
-def test_a_follower_refuses_and_names_the_leader(
+def test_a_follower_rejects_proposals_and_names_the_leader(
     id: str, call: Callable[[Legislator, int], Any]
 ) -> None:
     island = make_island()
@@ -235,7 +235,7 @@ def test_a_follower_refuses_and_names_the_leader(
     assert observed(island[id]) == before
 
 
-def test_a_candidate_refuses_and_says_why() -> None:
+def test_a_candidate_rejects_proposals_and_says_why() -> None:
     island = make_island()
     island["a"].unreachable(island.now, "b")
     receipt = island["a"].enqueue(island.now, REPUBLIC, "y")
@@ -724,7 +724,7 @@ def test_a_trim_point_beyond_the_own_log_is_not_passed_on() -> None:
     assert (reply.top, reply.minimum) == (TOP, TOP)
 
 
-def test_a_removed_sender_or_an_earlier_incarnation_is_answered_exiled() -> None:
+def test_a_removed_sender_or_an_earlier_incarnation_is_told_it_is_exiled() -> None:
     island = make_island()
     request = replace(Prepare(**_head(island)), top=Position(6, 0), ballot=Ballot(9, "a"))
     before = observed(island["b"])

@@ -117,7 +117,7 @@ def test_the_log_is_a_list(entries: list[Entry], data: st.DataObject) -> None:
 
 @given(HISTORIES, st.data())
 @settings(max_examples=20, deadline=None)
-def test_a_log_begins_anywhere(entries: list[Entry], data: st.DataObject) -> None:
+def test_a_log_starts_anywhere(entries: list[Entry], data: st.DataObject) -> None:
     """A log that is restarted at any entry, after it held others, behaves as if it had begun
     there."""
     log = Log()
@@ -162,7 +162,7 @@ def test_trimming_below_and_beyond() -> None:
     assert list(log) == entries[-1:]
 
 
-def test_heft_counts_bytes_and_text() -> None:
+def test_heft_counts_bytes_and_strings() -> None:
     assert [heft(item) for item in (b"abc", bytearray(4), "ab", {"a": 1})] == [3, 4, 2, 64]
 
 
@@ -216,7 +216,7 @@ def test_an_alarm_tells_of_a_long_log() -> None:
 @given(HISTORIES, st.data())
 @settings(max_examples=30, deadline=None)
 @pytest.mark.parametrize("copy_of", [copy.deepcopy, lambda log: pickle.loads(pickle.dumps(log))])
-def test_a_copy_goes_on_like_the_original(
+def test_a_copy_continues_like_the_original(
     copy_of: Callable[[Log], Log], entries: list[Entry], data: st.DataObject
 ) -> None:
     log = Log()

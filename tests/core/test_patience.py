@@ -6,7 +6,7 @@ from paxos_ray.core import Legislator
 from paxos_ray.core.patience import MAX_STRETCH, Patience
 
 
-def test_each_failure_doubles_the_limit_despite_quick_answers_between() -> None:
+def test_each_failure_doubles_the_limit_despite_quick_responses_in_between() -> None:
     patience, now, seen = Patience(10), 0, []
     for _ in range(8):
         now += 10 * patience.stretch
@@ -16,7 +16,7 @@ def test_each_failure_doubles_the_limit_despite_quick_answers_between() -> None:
     assert seen == [2, 4, 8, 16, 32, *[MAX_STRETCH] * 3]
 
 
-def test_the_limit_shrinks_to_the_need_of_recent_answers() -> None:
+def test_the_limit_shrinks_to_fit_recent_responses() -> None:
     patience = Patience(10)
     patience.expect(64 << 20, 0)
     patience.succeeded(5, 100)

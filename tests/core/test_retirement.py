@@ -141,7 +141,7 @@ def test_an_invalid_founding_changes_nothing(
 # -- retired citizens ------------------------------------------------------------------------
 
 
-def test_a_leader_that_retires_answers_retry_and_never_acts_again() -> None:
+def test_a_leader_that_retires_responds_with_retry_and_never_acts_again() -> None:
     island = Island("abc", "de")
     keys = [island.enqueue("a", "written")]
     island.take("a")

@@ -121,7 +121,7 @@ def test_pulse_ids_are_unique_over_all_incarnations() -> None:
     assert len(ids) == 2
 
 
-def test_a_lone_leader_commits_at_once() -> None:
+def test_a_lone_leader_commits_immediately() -> None:
     """A majority of one commits without messages, even before its outbox is read."""
     legislator = Legislator("a")
     legislator.bootstrap(0, REPUBLIC, {"zone": "x"})
@@ -180,7 +180,7 @@ def test_a_request_to_join_may_be_repeated() -> None:
     assert island.outcomes[first] == island.outcomes[second] == Position(4, 0)
 
 
-def test_a_change_of_government_is_spread_at_once() -> None:
+def test_a_change_of_government_is_spread_immediately() -> None:
     """All citizens to which the log is replicated learn the new government without time passing."""
     island = Island("abc", "de", "fg")
     island.embark("a", "x")
@@ -251,7 +251,7 @@ def test_a_citizen_added_as_acclimated_has_the_state(acclimated: str, has_it: bo
 
 
 @pytest.mark.parametrize("pending", [False, True], ids=["at rest", "its handover is written"])
-def test_a_hint_that_the_leader_is_dead_starts_an_election_at_once(pending: bool) -> None:
+def test_a_hint_that_the_leader_is_dead_starts_an_election_immediately(pending: bool) -> None:
     island = Island("abc", "de", "f")
     if pending:
         island["a"].emigrate(island.now, "a")
@@ -276,7 +276,7 @@ def test_wrong_hints_of_death_only_cost_an_election() -> None:
     assert all(island[id].top == island["a"].top for id in island["a"].citizens)
 
 
-def test_it_hurries_while_a_citizen_lacks_more_than_a_pulse_can_bring() -> None:
+def test_it_hurries_while_a_citizen_is_missing_more_than_a_pulse_can_bring() -> None:
     """Otherwise a busy leader would soon have to wait, because its log is full."""
     island = Island("ab", "c", catch_up_entries=2, batch_entries=2, log_bytes=4_000)
 

@@ -137,7 +137,7 @@ def test_keys_keep_their_types_and_are_listed_in_order(
     assert 1 in carts and 2 not in carts
 
 
-def test_bad_keys_are_refused(carts: Actors[Cart]) -> None:
+def test_bad_keys_are_rejected(carts: Actors[Cart]) -> None:
     for key in ("", "x" * 1025, 2**64, 10**5000, True, 1.0, None, b"a", ("a",)):
         with pytest.raises(paxos_ray.InvalidArgument, match="key must be a text of"):
             carts[key]
@@ -165,7 +165,7 @@ def test_all_ways_to_call(carts: Actors[Cart]) -> None:
     assert "add_later" in dir(ann)
 
 
-def test_a_typed_method_is_that_of_the_handle(carts: Actors[Cart]) -> None:
+def test_a_typed_method_matches_the_handle(carts: Actors[Cart]) -> None:
     assert paxos_ray.typed_method(carts["ann"], Cart.add).remote(1).result() == 1
     for wrong in ((carts, Cart.add), (carts["ann"], "add")):
         with pytest.raises(paxos_ray.InvalidArgument, match="a handle and a method"):
@@ -354,7 +354,7 @@ def test_a_call_that_keeps_killing_its_host_is_given_up(
     assert carts["ann"].read() == []
 
 
-def test_calls_go_on_in_a_new_session(island: LocalIsland, carts: Actors[Cart]) -> None:
+def test_calls_continue_in_a_new_session(island: LocalIsland, carts: Actors[Cart]) -> None:
     carts["ann"].add(1)
     island.end_session()
     for item in (2, 3):
@@ -567,7 +567,7 @@ def test_a_transient_attribute_needs_a_dict(island: LocalIsland) -> None:
         island.actors("points", Slotted)
 
 
-def test_only_so_many_actors_keep_an_event_loop(
+def test_a_limited_number_of_actors_keep_an_event_loop(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos_ray.durable.runtime.event_loops.actor_loops.MAX_KEPT_LOOPS", 2)
@@ -616,7 +616,7 @@ def test_calls_of_methods_do_not_wait_for_capacity_that_only_they_can_free() -> 
         assert chain["first"].pass_on(bytes(2_000), 3, timeout_s=10) == 2_000
 
 
-def test_an_actor_goes_on_after_a_task_has_called_exit(island: LocalIsland) -> None:
+def test_an_actor_continues_after_a_task_has_called_exit(island: LocalIsland) -> None:
     actor = island.actors("chain", Chain)["first"]
     with pytest.raises(paxos_ray.OperationFailed, match="SystemExit"):
         actor.exit_beside_another(timeout_s=10)

@@ -196,7 +196,7 @@ def test_a_stop_is_shown_and_outlasts_a_deployment_and_a_kill(island, name, capl
 
 
 @pytest.mark.parametrize("max_runs", [math.inf, 100])
-def test_resuming_wakes_all_runs_without_a_further_write(island, max_runs, monkeypatch):
+def test_resuming_wakes_all_runs_without_another_write(island, max_runs, monkeypatch):
     monkeypatch.setattr(blocked, "_WOKEN_PER_ENTRY", 1)
     jobs = deploy(island, "max_runs", max_runs)
     jobs.stop_admission()
@@ -206,14 +206,14 @@ def test_resuming_wakes_all_runs_without_a_further_write(island, max_runs, monke
     assert [run.result(SOON_S) for run in runs] == ["-1", "-2", "-3", "-4"]
 
 
-def test_lifting_the_only_limit_wakes_its_runs_without_a_further_write(island):
+def test_lifting_the_only_limit_wakes_its_runs_without_another_write(island):
     jobs = deploy(island, "max_runs", Limit(per_minute=1))
     start(island, "max_runs", "-1 -2")
     island.actors("jobs", max_runs=math.inf)
     assert "queued" not in jobs.status().runs
 
 
-def test_a_run_that_has_begun_gets_its_child_in_spite_of_a_stop_or_its_tenants_bound(island):
+def test_a_run_that_has_started_gets_its_child_despite_a_stop_or_its_tenants_limit(island):
     jobs = deploy(island, "max_runs", Limit(each_tenant=Limit(at_once=1)))
     parent = jobs["a"].parent.options(tenant="a").start("jobs", False)
     assert parent.result(SOON_S) == 1
@@ -262,7 +262,7 @@ def test_an_alarm_names_parents_that_fill_the_bound_of_their_tenant(island, monk
         {"each_tenant": Limit(each_tenant=Limit())},
     ],
 )
-def test_a_wrong_limit_is_refused(options):
+def test_an_invalid_limit_is_rejected(options):
     with pytest.raises(paxos_ray.InvalidArgument):
         Limit(**options)
 
@@ -281,7 +281,7 @@ def test_a_stop_needs_a_known_limit(island):
         jobs.stop_admission("modle")
 
 
-def test_a_run_that_is_admitted_on_a_full_island_waits_for_room(island):
+def test_a_run_that_is_admitted_on_a_full_island_waits_for_space(island):
     jobs = island.actors("jobs", Job, hosts=1, max_runs=1)
     jobs.stop_admission()
     first, cancelled, last = (jobs[key].produce.start() for key in "aab")

@@ -17,7 +17,7 @@ def test_the_counts_are_within_their_budgets(counts: Counts) -> None:
         pytest.fail("\n\n".join([*found.values(), ADVICE]), pytrace=False)
 
 
-def test_a_lone_run_of_one_step_takes_three_commits_and_no_read_of_its_host(counts: Counts) -> None:
+def test_a_lone_one_step_run_takes_three_commits_and_no_read_of_its_host(counts: Counts) -> None:
     calls = {name.rpartition(":")[2]: count for name, count in counts["lone_run store"].items()}
     assert calls["StartMethods.start_run"] == 1
     assert calls["CommitMethods.commit_turns"] == 2

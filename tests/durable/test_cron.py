@@ -243,7 +243,7 @@ def test_only_another_schedule_drops_a_waiting_firing(island, jobs, expression, 
     assert outside.notes == expected
 
 
-def test_a_dead_message_keeps_its_time_and_ends_nothing(island, jobs):
+def test_a_dead_message_keeps_its_time_and_does_not_stop_the_schedule(island, jobs):
     jobs["a"].begin(HOURLY, "attempt")
     outside.faults.add("fail")
     with pytest.warns(UnheardError):
@@ -256,7 +256,7 @@ def test_a_dead_message_keeps_its_time_and_ends_nothing(island, jobs):
 
 
 @pytest.mark.parametrize("remove", ["drop", "drop unloaded", "cancel run", "end run"])
-def test_it_goes_on_without_a_firing(island, jobs, remove):
+def test_it_continues_without_a_firing(island, jobs, remove):
     jobs["a"].begin(HOURLY, "work", 100)
     island.advance(2 * HOUR)
     (run,) = jobs.runs()
@@ -292,13 +292,13 @@ def test_replays_continuations_and_steps_have_the_time(island, jobs):
     assert [run.state for run in jobs.runs()] == ["completed"]
 
 
-def test_a_run_can_begin_a_schedule(island, jobs):
+def test_a_run_can_start_a_schedule(island, jobs):
     jobs["a"].plan.start()
     island.advance(2 * HOUR)
     assert hours(jobs) == [(1, 1), (2, 2)]
 
 
-def test_a_run_can_end_its_schedule(island, jobs):
+def test_a_run_can_stop_its_schedule(island, jobs):
     jobs["a"].begin(HOURLY, "last", name="job")
     island.advance(DAY)
     assert hours(jobs) == [(1, 3)]
@@ -346,7 +346,7 @@ def test_a_node_without_time_zones_only_delays_it(island, jobs, monkeypatch):
     assert hours(jobs) == [(1, 1), (2, 3), (4, 4)]
 
 
-def test_a_refused_schedule_changes_nothing(island, jobs):
+def test_a_rejected_schedule_changes_nothing(island, jobs):
     for arguments, error in (
         (("0 0 30 2 *", "record"), paxos_ray.InvalidArgument),
         ((HOURLY, "missing"), paxos_ray.UnknownMethod),

@@ -308,7 +308,7 @@ def test_a_parent_fails_and_cannot_bring_its_child_back(
     assert "ann" not in customers
 
 
-def test_a_child_goes_on_without_its_erased_parent(customers: Any, workers: Any) -> None:
+def test_a_child_continues_without_its_erased_parent(customers: Any, workers: Any) -> None:
     workers["ann"].delegate.start(customers["bob"])
     (child,) = until(lambda: customers.runs("waiting"))
     workers.erase("ann")

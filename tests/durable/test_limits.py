@@ -51,7 +51,7 @@ def test_steps_keep_their_places_through_a_kill(island, jobs):
     assert starts(island) in (list("aabc"), list("abac")), "the lost step waits behind nobody"
 
 
-def test_the_wait_counts_towards_no_time_limit(island, jobs):
+def test_the_wait_counts_toward_no_timeout(island, jobs):
     start_gated(jobs, "a")
     (second,) = start_gated(jobs, "b", timeout_s=1)
     island.advance(60_000, hanging=gated)
@@ -59,7 +59,7 @@ def test_the_wait_counts_towards_no_time_limit(island, jobs):
     assert second.result(10) == "b"
 
 
-def test_an_abandoned_attempt_keeps_its_permit_until_it_has_ended(island, jobs):
+def test_an_abandoned_attempt_keeps_its_permit_until_it_has_finished(island, jobs):
     first, second = start_gated(jobs, "ab", grace_s=1)
     until(lambda: starts(island))
     first.cancel()
@@ -111,7 +111,7 @@ def test_a_rate_counts_each_retry(island, detached):
     assert run.result(10) == "a"
 
 
-def test_the_minute_of_a_long_detached_step_begins_while_it_runs(island):
+def test_the_minute_of_a_long_detached_step_starts_while_it_runs(island):
     jobs = island.actors("jobs", Job, limits={"model": Limit(per_minute=1)})
     start_gated(jobs, "ab", detached=True)
 
@@ -163,7 +163,7 @@ def test_bad_limits_change_nothing(island, jobs, options):
 
 
 @pytest.mark.parametrize("bounds", [{"at_once": 0}, {"per_minute": -1}, {"at_once": "2"}])
-def test_bad_bounds_are_refused(bounds):
+def test_bad_bounds_are_rejected(bounds):
     with pytest.raises(paxos_ray.InvalidArgument, match=next(iter(bounds))):
         Limit(**bounds)
 
@@ -208,7 +208,7 @@ def test_a_queued_run_is_cancelled_without_beginning(island, force):
     assert (starts(island), use(jobs, "max_runs")) == (["a"], (1, 0))
 
 
-def test_a_run_begins_if_it_is_admitted_while_its_host_reads_that_it_is_held(island, monkeypatch):
+def test_a_run_starts_if_it_is_admitted_while_its_host_reads_that_it_is_held(island, monkeypatch):
     on_journal, route, late = JournalReads._on_journal, RunMail.route, []
 
     def delay_answer(reads, actor, run, rows, committed, page):
@@ -248,7 +248,7 @@ def test_a_retry_waits_for_max_runs(island):
 
 
 @pytest.mark.parametrize("by_handle", [False, True])
-def test_a_child_that_its_parent_waits_for_begins_beyond_max_runs(island, by_handle):
+def test_a_child_that_its_parent_waits_for_starts_beyond_max_runs(island, by_handle):
     jobs = island.actors("jobs", Job, max_runs=1)
     runs = [jobs[key].parent.start("jobs", by_handle) for key in "ab"]
     island.advance(0)

@@ -164,7 +164,7 @@ def test_a_replicated_method_does_not_depend_on_the_limits_of_its_client() -> No
 
 
 @pytest.mark.usefixtures("patient_senders")
-def test_what_cannot_be_sent_is_refused(island: LocalIsland, workers: Actors[Worker]) -> None:
+def test_what_cannot_be_sent_is_rejected(island: LocalIsland, workers: Actors[Worker]) -> None:
     inbox = island.deploy("inbox", Inbox)
     with pytest.raises(paxos_ray.InvalidArgument, match="is a query"):
         inbox.read.send()
@@ -388,7 +388,7 @@ def test_timers_at_a_wall_time(island: LocalIsland, workers: Actors[Worker]) -> 
     assert workers["a"].read() == ["past", "again", "again"]
 
 
-def test_bad_timers_are_refused(workers: Actors[Worker], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bad_timers_are_rejected(workers: Actors[Worker], monkeypatch: pytest.MonkeyPatch) -> None:
     for arguments, error in (
         (("after", 1, "missing"), paxos_ray.UnknownMethod),
         (("after", 1, "add"), paxos_ray.InvalidArguments),

@@ -186,7 +186,7 @@ def test_a_new_time_counts_from_the_change_for_all_actors(island, deploy, monkey
     assert jobs.status().actors == 0
 
 
-def test_the_questions_leave_room_for_messages(island, deploy):
+def test_the_questions_leave_space_for_messages(island, deploy):
     jobs = deploy(keep_idle_actors_s=KEEP_S, max_waiting=20)
     for key in range(12):
         jobs[key].add()
@@ -301,6 +301,6 @@ def test_a_failed_run_expires_although_its_actor_always_has_a_queue(island, depl
 
 @pytest.mark.parametrize("name", ["keep_idle_actors_s", "keep_failed_runs_s"])
 @pytest.mark.parametrize("value", [0, 9.9, -1, math.nan, "1d", True])
-def test_a_wrong_time_is_refused(deploy, name, value):
+def test_an_invalid_time_is_rejected(deploy, name, value):
     with pytest.raises(paxos_ray.InvalidArgument, match=name):
         deploy(**{name: value})

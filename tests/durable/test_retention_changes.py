@@ -68,7 +68,7 @@ def times(jobs):
 
 
 @pytest.mark.parametrize("name", ["keep_runs_s", "keep_failed_runs_s"])
-def test_a_refused_deployment_deletes_nothing(island, deploy, jobs, name):
+def test_a_rejected_deployment_deletes_nothing(island, deploy, jobs, name):
     outside.faults.add("library")
     with pytest.raises(paxos_ray.InvalidClass, match="earlier code goes on"):
         deploy(NeedsLibrary, **{name: KEEP_S})
@@ -76,7 +76,7 @@ def test_a_refused_deployment_deletes_nothing(island, deploy, jobs, name):
     assert len(jobs.runs()) == 2
 
 
-def test_the_times_of_a_refused_first_deployment_are_not_inherited(island, deploy):
+def test_the_times_of_a_rejected_first_deployment_are_not_inherited(island, deploy):
     outside.faults.add("library")
     with pytest.raises(paxos_ray.InvalidClass):
         deploy(NeedsLibrary, **SHORT)

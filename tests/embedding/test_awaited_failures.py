@@ -169,7 +169,7 @@ def interrupt(embed, tmp_path):
 
 
 @pytest.mark.parametrize("way", WAITS)
-def test_a_step_is_retried_for_a_wait_that_began_before_the_signal(interrupt, way):
+def test_a_step_is_retried_for_a_wait_that_started_before_the_signal(interrupt, way):
     options = {"max_runs": 1} if way == "max_runs" else {}
     assert interrupt(WAITS[way], **options).result(SOON_S) == "charged"
 

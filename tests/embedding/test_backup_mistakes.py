@@ -176,7 +176,7 @@ def test_a_bad_entry_is_identified_but_not_quoted(entry):
     assert entry not in str(caught.value)
 
 
-def test_encrypt_to_accepts_the_text_of_a_recipients_file():
+def test_encrypt_to_accepts_the_contents_of_a_recipients_file():
     text = f"\ufeff# server\r\n{KEY.public}\r\n\r\n# offline\r\n{NEW_KEY.public}\r\n"
     assert set(parse_recipients(text)) == {KEY.public, NEW_KEY.public}
     for empty in "# no key", [KEY.public, ""]:

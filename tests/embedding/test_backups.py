@@ -107,7 +107,7 @@ def test_a_large_snapshot_is_never_in_memory_as_a_whole(embed, tmp_path, monkeyp
     assert embed("copy", from_backup=backup.url).map("values").get("a") == value
 
 
-def test_a_program_with_a_backup_goes_on_where_it_was(embed, backup, tmp_path):
+def test_a_program_with_a_backup_resumes_where_it_left_off(embed, backup, tmp_path):
     for sold in (6, 7):
         copy = embed(from_backup=backup)
         assert embed(from_backup=backup) is copy
@@ -229,7 +229,7 @@ def test_a_restored_island_takes_its_archive_over_at_any_start(embed, tmp_path, 
         embed(storage=tmp_path / "original", archive=archive)
 
 
-def test_the_island_goes_on_if_its_archive_fails_at_a_shutdown(embed, tmp_path, monkeypatch):
+def test_the_island_continues_if_its_archive_fails_at_a_shutdown(embed, tmp_path, monkeypatch):
     def refuse(url, _):
         raise StorageError(url, "Access Denied")
 

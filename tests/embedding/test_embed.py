@@ -16,7 +16,7 @@ class Order:
         return await paxos_ray.step(abs, -1), await paxos_ray.context().receive("paid")
 
 
-def test_an_open_run_goes_on_at_the_next_start(embed):
+def test_an_open_run_resumes_on_restart(embed):
     island = embed()
     island.counter("visits").increment(2)
     island.actors("orders", Order)["ann"].place.options(run_id="1").start()

@@ -87,9 +87,7 @@ def test_hosts_start_without_a_spinner_unless_it_is_asked_for(start, monkeypatch
     assert shown == [False, True]
 
 
-def test_models_beside_a_pinned_workflow_get_advice_that_can_be_followed(
-    start, monkeypatch, caplog
-):
+def test_models_next_to_a_pinned_workflow_get_usable_advice(start, monkeypatch, caplog):
     monkeypatch.setattr(second_import, "defines_table", lambda module: module == "new_shop")
     start(f"{SHOP}    @paxos_ray.workflow(pinned=True)\n    async def pay(self): ...", source=True)
     assert "Move the models out of new_shop" in caplog.text

@@ -43,7 +43,7 @@ def without_marks(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("target", [(3, None), (1, Autoscale(1, 3, 100))], ids=["scale", "auto"])
-def test_an_island_that_was_to_grow_is_refused_and_unchanged(embed, stored, target):
+def test_an_island_that_was_to_grow_is_rejected_and_unchanged(embed, stored, target):
     file = CitizenFile(stored)
     settings, last = decode_options(file.owner().about)
     file.store_options(settings, last.next(*target))
@@ -66,14 +66,14 @@ def test_a_pending_government_counts(stored):
         folder.plan_alone("shop", stored.parent, [file._replace(governments=(alone, pending))])
 
 
-def test_a_damaged_file_may_be_that_of_a_later_citizen(embed, stored):
+def test_a_damaged_file_may_belong_to_a_later_citizen(embed, stored):
     stored.with_name(f"later-0{SUFFIX}").write_bytes(b"damaged" * 100)
     with pytest.raises(StorageError, match=r"later-0\.citizen may belong to a later citizen"):
         embed()
 
 
 @pytest.mark.parametrize("is_old", [False, True], ids=["now", "0.14"])
-def test_no_empty_island_begins_where_a_citizen_has_left(embed, stored, is_old):
+def test_no_empty_island_starts_where_a_citizen_has_left(embed, stored, is_old):
     delete_files(stored)
     if is_old:
         without_marks(stored.parent)
@@ -98,14 +98,14 @@ paxos_ray.embed("shop", storage=sys.argv[1])
 
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["_create", "write"])
-def test_a_first_start_that_was_killed_begins_again(embed, tmp_path, method):
+def test_a_first_start_that_was_killed_starts_over(embed, tmp_path, method):
     command = [sys.executable, "-c", KILLED_START.format(method), tmp_path / "state"]
     assert subprocess.run(command, timeout=SOON_S).returncode == 9
     assert embed().counter("sold").increment() == 1
     assert len(list(tmp_path.glob(f"state/shop/*{SUFFIX}"))) == 1
 
 
-def test_a_damaged_island_does_not_begin_again(embed, stored):
+def test_a_damaged_island_does_not_start_over(embed, stored):
     stored.write_bytes(b"damaged" * 100)
     without_marks(stored.parent)
     with pytest.raises(StorageError, match="no file can be used"):

@@ -86,7 +86,7 @@ def test_an_expired_grace_period_logs_what_is_lost(embed, tmp_path, threads, cap
     assert "dropped 7 unanswered calls" in caplog.text
 
 
-def test_a_failed_call_of_a_client_is_not_answered(embed, tmp_path, threads):
+def test_a_failed_client_call_gets_no_response(embed, tmp_path, threads):
     island = embed(grace_s=LONG_GRACE_S)
     own = island.actors("jobs", Job)["a"].handle.remote(tmp_path, "own")
     foreign = other_client(island)["b"].handle.remote(tmp_path, "foreign")

@@ -56,7 +56,7 @@ def test_writes_wait_while_the_disk_has_only_its_reserve(disk):
 
 
 @pytest.mark.may_log("cannot write its file|cannot use its state file")
-def test_a_disk_that_fills_at_once_stops_the_island_and_loses_nothing(disk, monkeypatch):
+def test_a_disk_that_fills_suddenly_stops_the_island_and_loses_nothing(disk, monkeypatch):
     monkeypatch.setattr("paxos_ray.storage.disk.usable_bytes", lambda _: 1 << 40)
     shop = Shop(disk)
     acknowledged = set()

@@ -70,7 +70,7 @@ def shut_down(island, storage: Path) -> None:
     until(lambda: all(map(is_free, storage.glob(f"*/*{SUFFIX}"))))
 
 
-def test_actors_runs_and_the_archive_go_on(embed, name, tmp_path):
+def test_actors_runs_and_the_archive_continue(embed, name, tmp_path):
     (tmp_path / "env").write_text("TILL_FILE=file\n")
     options = {"storage": tmp_path / "state", "secret": SECRET, "archive": tmp_path / "archive"}
     island = embed(name, **options)
@@ -153,7 +153,7 @@ os._exit(9)
 """
 
 
-def test_the_run_of_a_killed_program_goes_on_without_its_class(name, tmp_path):
+def test_the_run_of_a_killed_program_resumes_without_its_class(name, tmp_path):
     killed = subprocess.run([sys.executable, "-c", KILLED, name, tmp_path], timeout=SOON_S)
     assert killed.returncode == 9
     run = launch(name, 1, storage=tmp_path).actors("orders").run("ann", "1")
@@ -219,7 +219,7 @@ carts = island.actors("carts", Cart, source=True, hosts=1)
 """
 
 
-def test_a_run_goes_on_that_is_pinned_to_a_module_with_embed(application, name, tmp_path):
+def test_a_run_pinned_to_a_module_that_calls_embed_continues(application, name, tmp_path):
     storage = tmp_path / "state"
     shop = application(APPLICATION + EMBEDDING.format(name=name, storage=str(storage)))
     run = shop.carts[1].total.options(run_id="1").start()

@@ -87,7 +87,7 @@ def test_a_visitor_makes_no_directory(tmp_path):
 
 
 @pytest.mark.parametrize("is_ending", [False, True])
-def test_a_visitor_passes_on_how_the_last_program_ended(tmp_path, is_ending):
+def test_a_visitor_passes_on_how_the_last_program_exited(tmp_path, is_ending):
     first = Ownership(tmp_path, Deadline(0))
     first.note(is_ending=is_ending)
     first.release()

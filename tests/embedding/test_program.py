@@ -96,7 +96,7 @@ def programs(tmp_path):
         ("reraise", signal.SIGTERM, -signal.SIGTERM),
     ],
 )
-def test_a_program_ends_with_one_warning_while_all_its_work_hangs(
+def test_a_program_exits_with_one_warning_while_all_its_work_hangs(
     programs, embed, how, number, code
 ):
     programs.write("app.py", BUSY)
@@ -155,7 +155,7 @@ FINISHING = """
 
 
 @pytest.mark.slow
-def test_the_end_of_a_program_records_the_results_of_steps_but_not_their_failures(programs):
+def test_an_exiting_program_records_step_results_but_not_failures(programs):
     programs.write("app.py", FINISHING)
     for which in ("first", "second"):
         assert programs.start("app.py", which).wait(SOON_S) == 0
@@ -296,7 +296,7 @@ FORKING = """
 
 
 @pytest.mark.slow
-def test_a_fork_leaves_the_files_to_its_parent_until_that_has_ended(programs):
+def test_a_fork_leaves_the_files_to_its_parent_until_the_parent_has_exited(programs):
     programs.write("app.py", FORKING)
     assert programs.start("-W", "ignore::DeprecationWarning", "app.py").wait(SOON_S) == 0
     programs.await_note("done")

@@ -144,7 +144,7 @@ def test_only_the_latest_restarts_are_kept(embed, monkeypatch):
     assert found[0] == "launched" and found[-1] == "resumed" and len(found) <= 1 + 2 * 4
 
 
-def test_an_alarm_is_recorded_once_and_ends(embed, caplog, monkeypatch):
+def test_an_alarm_is_recorded_once_and_clears(embed, caplog, monkeypatch):
     monkeypatch.setattr(health_events, "ALARM_OVER_AFTER_S", 3_600.0)
     island = embed(quota_bytes=1 << 20)
     for number in range(9):
@@ -160,7 +160,7 @@ def test_an_alarm_is_recorded_once_and_ends(embed, caplog, monkeypatch):
     assert kinds(island).count("alarm") == 1
 
 
-def test_a_quota_refuses_growth(embed):
+def test_a_quota_rejects_growth(embed):
     island = embed(quota_bytes=1 << 20)
     texts = island.map("texts")
     with pytest.raises(paxos_ray.IslandFull):

@@ -58,7 +58,7 @@ def jobs(island):
     return island.actors("jobs", Jobs, hosts=1)
 
 
-def test_a_step_s_session_and_client_end_with_it(island, jobs):
+def test_a_steps_session_and_client_close_with_it(island, jobs):
     jobs["a"].run.start("nothing").result(SOON_S)
     until(lambda: not island._running.hosts.processes.running_tags)
     sessions = island.status().leader.sessions
@@ -108,7 +108,7 @@ def test_a_step_waits_until_the_system_has_a_thread(jobs, monkeypatch):
     assert len(refusals) == 6
 
 
-def test_many_steps_run_at_once_and_poll_less_often(island, jobs):
+def test_many_steps_run_concurrently_and_poll_less_often(island, jobs):
     runs = [jobs[number].run.start("wait_for_all") for number in range(30)]
     until(lambda: len(outside.notes) == 30)
     assert island._running.hosts.processes.poll_s > step_threads.POLL_INTERVAL_S

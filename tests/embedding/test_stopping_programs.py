@@ -297,7 +297,7 @@ def test_embed_raises_the_open_file_limit(programs):
     assert programs.start("app.py").wait(SOON_S) == 0, programs.output
 
 
-def test_the_next_worker_answers_a_client_call_that_failed_during_the_stop(programs):
+def test_the_next_worker_completes_a_client_call_that_failed_during_the_stop(programs):
     source = """
     work = use_client
     island = paxos_ray.embed("shop", storage="state")

@@ -90,7 +90,7 @@ def note_until_stop(folder, number):
         time.sleep(0.005)
 
 
-def test_a_stop_lets_a_running_step_finish_and_begins_no_other(embed, tmp_path, monkeypatch):
+def test_a_stop_lets_a_running_step_finish_and_starts_no_other(embed, tmp_path, monkeypatch):
     monkeypatch.setattr(running, "STEPS_TIMEOUT_S", SOON_S)
     island = embed()
     island.actors("steps", Steps, hosts=1)["a"].run.options(run_id="1").start(tmp_path)
@@ -133,7 +133,7 @@ HOLDER = """
 
 
 @pytest.mark.slow
-def test_a_new_owner_ends_the_locks_and_permits_of_a_killed_one(tmp_path):
+def test_a_new_owner_releases_the_locks_and_permits_of_a_killed_one(tmp_path):
     with Programs(tmp_path) as programs:
         programs.write("app.py", HOLDER)
         first = programs.start("app.py", "first")
@@ -177,14 +177,14 @@ CRASHER = """
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "detached"])
-def test_a_crash_counts_also_after_a_signal_that_the_program_has_survived(tmp_path, kind):
+def test_a_crash_counts_even_after_a_signal_that_the_program_has_survived(tmp_path, kind):
     with Programs(tmp_path) as programs:
         programs.write("app.py", CRASHER)
         assert [programs.start("app.py", kind).wait(SOON_S) for _ in range(2)] == [7, 0]
         assert programs.notes == ["handled", "handled", "given up"]
 
 
-def test_a_failed_start_keeps_the_record_of_an_orderly_end(embed, monkeypatch):
+def test_a_failed_start_keeps_the_record_of_an_orderly_exit(embed, monkeypatch):
     embed().shutdown()
     with monkeypatch.context() as patch:
         patch.setattr(running, "end_owner", lambda *_: 1 / 0)
@@ -238,7 +238,7 @@ class Videos:
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_the_signal_that_ends_a_program_does_not_fail_a_step_through_its_subprocess(
+def test_the_signal_that_stops_a_program_does_not_fail_a_step_through_its_subprocess(
     embed, tmp_path, monkeypatch, is_async
 ):
     monkeypatch.setattr(running, "STEPS_TIMEOUT_S", 0)

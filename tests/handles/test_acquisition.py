@@ -84,7 +84,7 @@ LATE = TimedOut("late")
 GONE = EventsGone(Position(1, 1), Position(1, 5))
 
 
-def test_a_lock_that_is_granted_at_once_is_not_watched() -> None:
+def test_a_lock_that_is_granted_immediately_is_not_watched() -> None:
     island = Island(("acquire", (True, 7)))
     assert lock(island).acquire(label="me") == 7
     assert island.called == [("acquire", (None, True, "me"))]
@@ -99,7 +99,7 @@ def test_a_waiting_request_watches_its_ticket_and_reads_the_state_once(watched: 
     assert events.closed
 
 
-def test_a_grant_from_before_the_watch_began_is_found_in_the_state(watched: Any) -> None:
+def test_a_grant_from_before_the_watch_started_is_found_in_the_state(watched: Any) -> None:
     watched(Scripted())
     assert lock(Island(("acquire", (False, 7)), ("state", ("granted", 0)))).acquire() == 7
 
@@ -211,7 +211,7 @@ def test_a_party_that_may_have_arrived_does_not_arrive_again() -> None:
 @pytest.mark.parametrize(
     ("outcome", "expected"), [("cancelled", TimedOut), ("gone", NotHeld), ("granted", 7)]
 )
-def test_after_a_timeout_the_answer_to_cancel_decides(
+def test_after_a_timeout_the_response_to_the_cancellation_decides(
     watched: Any, outcome: str, expected: Any
 ) -> None:
     watched(Scripted(LATE))
@@ -270,7 +270,7 @@ def test_a_wait_that_is_aborted_leaves_nothing_behind(
         ((False, 7), [("cancel", "granted"), ("release", ())]),
     ],
 )
-def test_a_wait_that_is_aborted_before_the_first_answer_leaves_nothing_behind(
+def test_a_wait_that_is_aborted_before_the_first_response_leaves_nothing_behind(
     answer: Any, then: list[Any]
 ) -> None:
     island = Island(("acquire", None), *then)
@@ -314,7 +314,9 @@ def test_a_lock_is_released_even_if_the_end_of_its_block_is_cancelled() -> None:
         ((False, 7), [("cancel", "granted"), ("release", ())]),
     ],
 )
-def test_a_request_is_withdrawn_even_if_calls_are_refused_at_first(answer: Any, then: Any) -> None:
+def test_a_request_is_withdrawn_even_if_calls_are_initially_rejected(
+    answer: Any, then: Any
+) -> None:
     island = Island(("acquire", None), *then)
     with pytest.raises(TimedOut):
         lock(island).acquire(timeout_s=0.01)
@@ -323,7 +325,7 @@ def test_a_request_is_withdrawn_even_if_calls_are_refused_at_first(answer: Any, 
     assert island.done.wait(SOON_S)
 
 
-def test_a_lock_is_released_even_if_calls_are_refused_at_first() -> None:
+def test_a_lock_is_released_even_if_calls_are_initially_rejected() -> None:
     island = Island(("acquire", (True, 7)), ("release", ()))
     with pytest.raises(Overloaded), lock(island).held():
         island.refusals = 3
@@ -331,7 +333,7 @@ def test_a_lock_is_released_even_if_calls_are_refused_at_first() -> None:
     assert island.called[1] == ("release", (7,))
 
 
-def test_withdrawals_end_when_the_island_is_shut_down() -> None:
+def test_withdrawals_stop_when_the_island_is_shut_down() -> None:
     of_earlier_tests = set(background.running_tasks)
     island = Island(("acquire", (True, 7)), ("release", IslandShutDown("gone")))
     with pytest.raises(Overloaded), lock(island).held():
@@ -340,13 +342,13 @@ def test_withdrawals_end_when_the_island_is_shut_down() -> None:
     until(lambda: background.running_tasks <= of_earlier_tests)
 
 
-def test_a_refused_request_is_not_withdrawn() -> None:
+def test_a_rejected_request_is_not_withdrawn() -> None:
     island = Island(("acquire", NotHeld("refused")))
     with pytest.raises(NotHeld, match="refused"):
         lock(island).acquire()
 
 
-def test_room_in_a_queue_from_before_the_watch_began_is_noticed(watched: Any) -> None:
+def test_space_in_a_queue_from_before_the_watch_started_is_noticed(watched: Any) -> None:
     asked = watched(Scripted(("room", ("room",)), GONE), Scripted(("room", ("room",))))
     full = ("put", QueueFull("full"))
     island = Island(full, full, full, full, ("put", 5))
@@ -384,7 +386,7 @@ def test_a_timeout_says_what_has_not_happened(
         wait(Island(*script))
 
 
-def test_an_item_without_an_answer_may_have_been_put(watched: Any) -> None:
+def test_an_item_without_a_response_may_have_been_put(watched: Any) -> None:
     queue = Queue(Island(("put", None)), "q")  # type: ignore[arg-type]
     with pytest.raises(
         OutcomeUnknown, match="may have been added, or may be added later"
@@ -399,13 +401,13 @@ def test_exit_accepts_only_the_result_of_enter(inside: Any) -> None:
         Barrier(Island(), "b").exit(inside)  # type: ignore[arg-type]
 
 
-def test_a_value_that_is_too_large_when_encoded_is_refused_before_it_is_sent() -> None:
+def test_a_value_that_is_too_large_when_encoded_is_rejected_before_it_is_sent() -> None:
     queue = Queue(Island(), "q")  # type: ignore[arg-type]
     with pytest.raises(InvalidArguments, match=r"too large: .* 1,000,000 parts and 64 MiB"):
         queue.put(["x" * 100_000] * 2_000)
 
 
-def test_a_wrong_number_of_arguments_is_refused() -> None:
+def test_the_wrong_number_of_arguments_is_rejected() -> None:
     release: Any = lock(Island()).release
     message = re.escape("release(token) takes 1 argument, 2 were given")
     with pytest.raises(InvalidArguments, match=f"^{message}$"):
@@ -449,7 +451,7 @@ def test_the_leader_after_an_event() -> None:
     assert _leader_after(None, 8, ("elected", 8, "b")) == (8, "b")
 
 
-def test_an_observer_that_is_too_slow_continues_with_the_present_leader(
+def test_an_observer_that_is_too_slow_continues_with_the_current_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     watches = [Scripted((5, ("proclaimed", 5, "z")), GONE), Scripted(LATE, None)]

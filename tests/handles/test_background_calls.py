@@ -15,7 +15,7 @@ SOON_S = 30.0
 COUNT = 100
 
 
-def test_many_requests_are_withdrawn_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_requests_are_withdrawn_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.client.live_iterator.ANSWER_S", 0.0)
     script: list[tuple[str, Any]] = [("acquire", None)] * COUNT
     island = Island(*script, *[("release", ())] * COUNT)

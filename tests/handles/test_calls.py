@@ -281,7 +281,7 @@ def test_values_that_only_newer_citizens_support(island: Island, name: str) -> N
     assert asyncio.run(calls()) == ([eta], Decimal("1.5"))
 
 
-def test_an_object_ref_inside_a_plain_value_is_refused(island: Island, name: str) -> None:
+def test_an_object_ref_inside_a_plain_value_is_rejected(island: Island, name: str) -> None:
     notes = island.map(name)
     with pytest.raises(
         paxos_ray.InvalidArguments, match=r"args\[1\]\['frame'\] is an ObjectRef.*get"

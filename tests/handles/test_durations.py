@@ -76,7 +76,7 @@ def test_the_island_gets_whole_milliseconds(
 
 @pytest.mark.parametrize("expiry", EXPIRIES)
 @pytest.mark.parametrize("wrong", [*WRONG, 0.0, timedelta()], ids=repr)
-def test_an_invalid_duration_is_refused(
+def test_an_invalid_duration_is_rejected(
     local: LocalIsland, expiry: Callable[..., Any], wrong: Any
 ) -> None:
     with pytest.raises(InvalidArguments, match="_ms must be a finite number of milliseconds"):
@@ -111,7 +111,7 @@ def test_timers(local: LocalIsland) -> None:
     assert alarm.read() == [100, 1_000, 2_000]
 
 
-def test_timers_of_earlier_levels_refuse_the_same_durations(
+def test_timers_at_earlier_levels_reject_the_same_durations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", Feature.TIMER_DURATIONS - 1)
@@ -129,7 +129,7 @@ def test_a_large_value_expires(local: LocalIsland) -> None:
     assert not values.contains("a")
 
 
-def test_time_limits(local: LocalIsland) -> None:
+def test_timeouts_accept_durations(local: LocalIsland) -> None:
     lock, other = local.lock("l"), local.another_client().lock("l")
     lock.acquire(timeout_s=timedelta(seconds=30))
     with pytest.raises(TimedOut):

@@ -8,7 +8,7 @@ from typing import Any
 from paxos_ray.handles.follower import CopyFollower
 
 
-def test_a_copy_that_is_closed_while_it_begins_follows_nothing() -> None:
+def test_a_copy_that_is_closed_while_it_starts_follows_nothing() -> None:
     followed: list[object] = []
 
     class Slow(CopyFollower):

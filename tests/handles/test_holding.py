@@ -21,7 +21,7 @@ def given_back(island: Island) -> list[Any]:
     return [arguments[0] for method, arguments in island.called if method in ("release", "ack")]
 
 
-def test_invalid_timeouts_are_refused_before_the_block_is_entered() -> None:
+def test_invalid_timeouts_are_rejected_before_the_block_is_entered() -> None:
     with pytest.raises(InvalidArgument):
         lock(Island()).held(timeout_s=-1)
 

@@ -98,7 +98,7 @@ def test_arguments_are_compared_by_their_meaning(island: testing.LocalIsland) ->
         keyed(stock.put_if_absent)("a", {"x": 1, "y": 2})
 
 
-def test_a_method_of_a_class_is_applied_once_also_after_an_upgrade(
+def test_a_method_of_a_class_is_applied_once_even_after_an_upgrade(
     island: testing.LocalIsland,
 ) -> None:
     till = island.deploy("till", Till)
@@ -172,7 +172,7 @@ def test_the_log_has_the_call_once_and_as_it_was_made(island: testing.LocalIslan
         assert last.position == entry.position
 
 
-def test_a_call_whose_effect_ends_with_the_session_is_refused(island: testing.LocalIsland) -> None:
+def test_a_call_whose_effect_ends_with_the_session_is_rejected(island: testing.LocalIsland) -> None:
     stock = island.map("stock")
     for method, *args in (
         (island.lock("lock").ask,),
@@ -210,12 +210,12 @@ def test_an_item_can_be_acknowledged_with_a_key(island: testing.LocalIsland) -> 
         {"idempotency_key": "k", "idempotency_ttl_ms": timedelta(days=8)},
     ],
 )
-def test_wrong_options_are_refused(island: testing.LocalIsland, options: Any) -> None:
+def test_invalid_options_are_rejected(island: testing.LocalIsland, options: Any) -> None:
     with pytest.raises(InvalidArgument, match="idempotency_"):
         island.counter("sold").increment.options(**options)
 
 
-def test_queries_and_arguments_that_cannot_be_compared_are_refused(
+def test_queries_and_arguments_that_cannot_be_compared_are_rejected(
     island: testing.LocalIsland,
 ) -> None:
     till = island.deploy("till", Till)

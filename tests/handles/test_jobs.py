@@ -98,7 +98,9 @@ def test_a_job_that_kills_workers_that_waited_for_it_dies(
     assert jobs.dead() == [(id, "poison", 0, 1, None)]
 
 
-def test_a_job_that_fails_waits_ever_longer_and_others_go_on(island: testing.LocalIsland) -> None:
+def test_a_job_that_fails_waits_ever_longer_and_others_continue(
+    island: testing.LocalIsland,
+) -> None:
     jobs = island.queue("jobs")
     jobs.put_many(["bad", "good"])
     for _ in range(2):
@@ -130,7 +132,7 @@ def test_the_job_of_a_worker_that_is_stopped_does_not_wait(island: testing.Local
     assert jobs.ready() == 1
 
 
-def test_a_job_returns_if_its_answer_was_not_sent(
+def test_a_job_returns_if_its_response_was_not_sent(
     island: testing.LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -163,7 +165,7 @@ def test_durations_can_be_floats_and_timedeltas(island: testing.LocalIsland) -> 
 
 
 @pytest.mark.parametrize("client", ["same", "new"])
-def test_cancel_refuses_an_id(
+def test_cancel_rejects_an_id(
     island: testing.LocalIsland, threads: ThreadPoolExecutor, client: str
 ) -> None:
     jobs = island.queue("jobs")
@@ -221,7 +223,7 @@ def test_a_caller_learns_that_its_job_was_removed(
 
 
 @pytest.mark.parametrize("caught", [False, True])
-def test_an_answer_that_cannot_be_stored_reaches_the_caller(
+def test_a_response_that_cannot_be_stored_reaches_the_caller(
     island: testing.LocalIsland, threads: ThreadPoolExecutor, caught: bool
 ) -> None:
     jobs = island.queue("jobs")
@@ -234,7 +236,7 @@ def test_an_answer_that_cannot_be_stored_reaches_the_caller(
     assert (jobs.size(), len(jobs.dead())) == (0, 1)
 
 
-def test_a_worker_can_answer_again_after_a_refusal(island: testing.LocalIsland) -> None:
+def test_a_worker_can_respond_again_after_a_rejection(island: testing.LocalIsland) -> None:
     jobs = island.queue("jobs")
     number = jobs.request("job")
     with jobs.taking(timeout_s=LIMIT_S) as job:
@@ -330,7 +332,7 @@ def test_all_calls_convert_the_type(
             put("no order")
 
 
-def test_a_job_that_is_not_of_the_type_is_dead_and_others_go_on(
+def test_a_job_that_is_not_of_the_type_is_dead_and_others_continue(
     island: testing.LocalIsland, caplog: pytest.LogCaptureFixture
 ) -> None:
     plain, jobs = island.queue("jobs"), island.queue("jobs", of=Order)

@@ -39,7 +39,7 @@ def test_a_copy_has_the_entries_of_its_map(
         assert dict(copy) == {"a": 1, "b": 1}
 
 
-def test_a_copy_begins_while_the_map_changes(shop: testing.LocalIsland) -> None:
+def test_a_copy_starts_while_the_map_changes(shop: testing.LocalIsland) -> None:
     stock, done = shop.map("stock"), threading.Event()
 
     def change() -> None:
@@ -86,7 +86,7 @@ def test_a_copy_that_was_too_slow_reads_the_map_again(shop: testing.LocalIsland)
         assert dict(copy) == {"last": 1}
 
 
-def test_a_copy_ends_with_its_island(shop: testing.LocalIsland) -> None:
+def test_a_copy_stops_with_its_island(shop: testing.LocalIsland) -> None:
     stock = shop.map("stock")
     copy, closed = stock.local_copy(), stock.local_copy()
     stock.put("rope", 1)
@@ -102,7 +102,7 @@ def test_a_copy_ends_with_its_island(shop: testing.LocalIsland) -> None:
     assert closed["rope"] == 1
 
 
-def test_threads_end_with_their_copies(shop: testing.LocalIsland) -> None:
+def test_threads_stop_with_their_copies(shop: testing.LocalIsland) -> None:
     before = set(threading.enumerate())
     copy = shop.map("stock").local_copy()
     (thread,) = (each for each in set(threading.enumerate()) - before if "copy" in each.name)
@@ -127,7 +127,7 @@ def test_a_copy_follows_a_new_map_of_the_same_name(shop: testing.LocalIsland) ->
         assert copy.revision == 1
 
 
-def test_a_map_that_is_larger_than_one_answer() -> None:
+def test_a_map_that_is_larger_than_one_response() -> None:
     values = {f"{n:04}": f"{n:04}" * 250 for n in range(2_000)}
     with testing.island(limits=Limits(answer_bytes=1 << 20)) as island:
         stored = island.map("m")

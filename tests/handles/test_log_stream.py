@@ -55,7 +55,7 @@ def values_of(
     raise AssertionError(f"the stream ended at {values[-1:]}")
 
 
-def test_a_stream_contains_all_calls_made_after_it_began(island: Island) -> None:
+def test_a_stream_contains_all_calls_made_after_it_started(island: Island) -> None:
     counter = island.counter(counter_name())
     counter.increment(7, timeout_s=SOON_S)
     with island.log(timeout_s=SOON_S) as stream:
@@ -289,7 +289,7 @@ def test_a_stream_respects_its_timeouts(island: Island) -> None:
     assert stream.get(10**400) is None
 
 
-def test_invalid_arguments_of_a_stream_are_refused(island: Island) -> None:
+def test_invalid_arguments_of_a_stream_are_rejected(island: Island) -> None:
     for since in ("7/0", (7, 0), 7):
         with pytest.raises(InvalidArgument):
             island.log(since)  # type: ignore[arg-type]

@@ -78,7 +78,7 @@ def test_a_lost_request_is_made_again(
 
 
 @pytest.mark.parametrize(("kind", "options"), [("lock", {}), ("semaphore", {"permits": 1})])
-def test_a_waiter_does_not_queue_behind_the_request_of_its_ended_session(
+def test_a_waiter_does_not_queue_behind_the_request_of_its_closed_session(
     island: LocalIsland, threads: ThreadPoolExecutor, kind: str, options: dict[str, int]
 ) -> None:
     own, other = (

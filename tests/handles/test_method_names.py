@@ -96,7 +96,7 @@ def test_the_right_method_is_called(job: Any, method: Callable[..., str], result
 @pytest.mark.parametrize(
     "method", [Job.borrowed, Job.base_finish, Job._hidden, copy_of(Job.preview)]
 )
-def test_a_function_that_names_no_single_method_is_refused(job: Any, method: Any) -> None:
+def test_a_function_that_does_not_name_a_single_method_is_rejected(job: Any, method: Any) -> None:
     for call in (lambda: job.call(method), lambda: typed_method(job, method)):
         with pytest.raises(InvalidArgument, match="on the handle"):
             call()

@@ -81,7 +81,7 @@ def island(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("how", USES)
-def test_a_method_and_a_query_are_refused(island: Any, how: str) -> None:
+def test_a_method_and_a_query_are_rejected(island: Any, how: str) -> None:
     caller = island.deploy("caller", Caller)
     with pytest.raises(NestedCall, match=r"Caller\.write of 'caller' used a handle"):
         caller.write(how)
@@ -91,7 +91,7 @@ def test_a_method_and_a_query_are_refused(island: Any, how: str) -> None:
     assert island.objects() == {"caller": "Caller"}
 
 
-def test_init_migrate_and_snapshot_are_refused(island: Any) -> None:
+def test_init_migrate_and_snapshot_are_rejected(island: Any) -> None:
     with pytest.raises(NestedCall, match=r"Caller\.__init__"):
         island.deploy("caller", Caller, "write")
     with pytest.raises(paxos_ray.CannotSnapshot, match="NestedCall"):
@@ -103,7 +103,7 @@ def test_init_migrate_and_snapshot_are_refused(island: Any) -> None:
         )
 
 
-def test_timers_and_hooks_are_refused(island: Any) -> None:
+def test_timers_and_hooks_are_rejected(island: Any) -> None:
     island.deploy("caller", Caller).later()
     with pytest.warns(testing.UnheardError, match=r"NestedCall: Caller\.write"):
         island.advance(10)

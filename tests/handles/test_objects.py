@@ -182,7 +182,7 @@ def _reserve(stock: Any, calls: int) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("method", ["add", 5, None])
-def test_call_refuses_anything_but_a_method_of_the_class(method: Any) -> None:
+def test_call_rejects_anything_but_a_method_of_the_class(method: Any) -> None:
     about = {"class": "Inventory", "methods": {"add": False}, "argument_bytes": 1_000}
     handle: Any = Handle(None, "stock", about)  # type: ignore[arg-type]
     with pytest.raises(

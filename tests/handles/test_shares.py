@@ -83,7 +83,7 @@ def test_no_partition_is_ever_worked_on_twice(shop: testing.LocalIsland) -> None
     assert wrong == [] and len(highest) == COUNT
 
 
-def test_wrong_numbers_are_refused(shop: testing.LocalIsland) -> None:
+def test_invalid_numbers_are_rejected(shop: testing.LocalIsland) -> None:
     shop.share("work", 2).close()
     with pytest.raises(ConfiguredOtherwise, match="there are 2 partitions, not 3"):
         shop.share("work", 3)
@@ -102,7 +102,7 @@ def test_a_process_that_was_away_for_long_has_nothing_any_more(shop: testing.Loc
         assert all(now[partition] > before[partition] for partition in now)
 
 
-def test_without_an_answer_nothing_is_left_behind(shop: testing.LocalIsland) -> None:
+def test_without_a_response_nothing_is_left_behind(shop: testing.LocalIsland) -> None:
     with shop.without_quorum(), pytest.raises(NoQuorum), shop.share("work", 2):
         pass
     with shop.share("work", 2) as share, shop.without_quorum(), pytest.raises(NoQuorum):

@@ -25,7 +25,7 @@ OPENINGS: dict[str, Callable[[LocalIsland], Any]] = {
 
 @pytest.mark.parametrize("in_a_loop", [False, True])
 @pytest.mark.parametrize("opening", OPENINGS)
-def test_no_stream_begins_after_the_shutdown(opening: str, in_a_loop: bool) -> None:
+def test_no_stream_starts_after_the_shutdown(opening: str, in_a_loop: bool) -> None:
     with testing.island() as island:
         island.map("m").put("a", 1)
 
@@ -50,7 +50,7 @@ def test_a_watch_that_is_first_read_after_the_shutdown() -> None:
         asyncio.run(read())
 
 
-def test_a_watch_that_has_begun_ends() -> None:
+def test_a_watch_that_has_started_ends() -> None:
     with testing.island() as island:
         watch = island.map("m").watch(timeout_s=SOON_S)
     assert list(watch) == []

@@ -69,7 +69,7 @@ def stream(link: Link, since: Position | None = None, **options: Any) -> Stream:
     return Stream(link, since, options.pop("timeout_s", SOON_S), **options)  # type: ignore[arg-type]
 
 
-def test_a_stream_has_all_entries_after_it_began() -> None:
+def test_a_stream_has_all_entries_after_it_started() -> None:
     link = Link(top=3)
     with stream(link, ahead_bytes=1_000) as log:
         assert log.position == at(3)

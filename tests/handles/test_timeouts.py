@@ -130,7 +130,7 @@ def test_the_parameters_of_an_object_s_methods_are_requested_once() -> None:
     assert [operation[1] for operation in client.asked] == ["describe", "hold", "keep"]
 
 
-def test_a_transaction_with_too_many_calls_is_refused_before_they_are_checked() -> None:
+def test_a_transaction_with_too_many_calls_is_rejected_before_they_are_checked() -> None:
     client: Any = Mute(*[(True, [])] * 2)
     transaction = paxos_ray.Map(client, "x").transaction
     puts = [("put", "a", 1)] * 3

@@ -193,7 +193,7 @@ def test_values_are_converted_to_the_type(local: LocalIsland, given: Any) -> Non
     assert repr(local.set("s").members()) == "[{'id': 1, 'price': 3.0}]"
 
 
-def test_equality_is_that_of_the_fields(local: LocalIsland) -> None:
+def test_equality_compares_the_fields(local: LocalIsland) -> None:
     tagged = local.set("tagged", of=WithoutEquality)
     assert tagged.add(WithoutEquality({"a", "b"})) and tagged.contains(WithoutEquality({"b", "a"}))
     assert local.set("nan", of=Order).add(Order(1, math.nan))
@@ -220,7 +220,7 @@ def test_equality_is_that_of_the_fields(local: LocalIsland) -> None:
         (Any, object(), "cannot be stored as"),
     ],
 )
-def test_a_value_that_would_not_come_back_is_refused(
+def test_a_value_that_would_not_round_trip_is_rejected(
     local: LocalIsland, of: Any, value: Any, message: str
 ) -> None:
     with pytest.raises(InvalidArguments, match=message) as refused:
@@ -230,7 +230,7 @@ def test_a_value_that_would_not_come_back_is_refused(
 
 
 @pytest.mark.parametrize("of", ["Order", 3, Island])
-def test_a_type_that_pydantic_does_not_know_is_refused(local: LocalIsland, of: Any) -> None:
+def test_a_type_that_pydantic_does_not_know_is_rejected(local: LocalIsland, of: Any) -> None:
     with pytest.raises(InvalidArgument, match="of must be a type"):
         local.list("l", of=of)
 
@@ -324,7 +324,7 @@ def test_calls_in_a_coroutine(local: LocalIsland) -> None:
     assert asyncio.run(use()) == [[A], A]
 
 
-def test_a_call_goes_on_without_a_majority(local: LocalIsland) -> None:
+def test_a_call_continues_without_a_majority(local: LocalIsland) -> None:
     orders = local.list("l", of=Order)
     orders.append(A)
     with local.without_quorum():

@@ -52,7 +52,7 @@ def test_once_keeps_newer_code_and_repeats_nothing(island, caplog):
     assert island.upgrade("account", release(3), to_cents, once=True).read() == (3, 500)
 
 
-def test_once_refuses_other_code_under_a_known_name(island):
+def test_once_rejects_other_code_under_a_known_name(island):
     def to_cents(account):
         account.balance = account.balance * 100
 
@@ -62,7 +62,7 @@ def test_once_refuses_other_code_under_a_known_name(island):
     assert island.get("account").read() == (2, 500)
 
 
-def test_a_migration_that_comes_with_the_present_class_counts_as_done(island, caplog):
+def test_a_migration_that_comes_with_the_current_class_counts_as_done(island, caplog):
     island.upgrade("account", release(1), to_cents, once=True)
     assert "counts as done" in caplog.text
     assert island.upgrade("account", release(2), to_cents, once=True).read() == (2, 5)

@@ -343,7 +343,7 @@ def test_a_watch_respects_its_timeouts(island: Island, ticker: Any) -> None:
     assert watch.next(None) is None
 
 
-def test_invalid_arguments_of_a_watch_are_refused(island: Island, ticker: Any) -> None:
+def test_invalid_arguments_of_a_watch_are_rejected(island: Island, ticker: Any) -> None:
     for after in ("7/0", (7, 0), 7):
         with pytest.raises(InvalidArgument):
             ticker.watch(after=after)
@@ -361,7 +361,7 @@ def test_invalid_arguments_of_a_watch_are_refused(island: Island, ticker: Any) -
         pickle.dumps(here)
 
 
-def test_a_watch_without_time_left_returns_events_of_calls_answered_before(ticker: Any) -> None:
+def test_a_watch_without_time_left_returns_events_of_calls_completed_earlier(ticker: Any) -> None:
     """The event may still be on its way. If none was published, the watch raises `TimedOut`
     soon."""
 

@@ -204,7 +204,7 @@ def has_ended(pid: int) -> bool:
     return not Path("/proc", str(pid), "cwd").exists()
 
 
-def test_a_step_begins_once_although_its_host_dies_and_is_replaced(island, tmp_path: Path) -> None:
+def test_a_step_starts_once_although_its_host_dies_and_is_replaced(island, tmp_path: Path) -> None:
     jobs = island.actors("releases", job_class(), hosts=1)
     run = jobs["a"].fit.start(tmp_path)
     until(lambda: starts(tmp_path))
@@ -232,7 +232,7 @@ def test_a_killed_process_is_replaced_even_if_it_has_forked(jobs, tmp_path: Path
 
 
 @pytest.mark.parametrize("how", ["SIGKILL", "SIGTERM", "with its watcher"])
-def test_a_kill_loses_the_attempt_and_ends_all_descendants(jobs, tmp_path: Path, how: str) -> None:
+def test_a_kill_loses_the_attempt_and_stops_all_descendants(jobs, tmp_path: Path, how: str) -> None:
     run = jobs[how].shell.start(tmp_path)
     (pid,) = until(lambda: starts(tmp_path))
     if how == "with its watcher":
@@ -242,7 +242,7 @@ def test_a_kill_loses_the_attempt_and_ends_all_descendants(jobs, tmp_path: Path,
     assert [attempt.state for attempt in run.steps()[0].attempts] == ["lost", "completed"]
 
 
-def test_an_attempt_is_not_lost_before_its_descendants_have_ended(jobs, tmp_path: Path) -> None:
+def test_an_attempt_is_not_lost_before_its_descendants_have_exited(jobs, tmp_path: Path) -> None:
     """The next one may run on another node, where it could not end them."""
     run = jobs["slow watcher"].shell.start(tmp_path)
     (pid,) = until(lambda: starts(tmp_path))
@@ -257,7 +257,7 @@ def test_an_attempt_is_not_lost_before_its_descendants_have_ended(jobs, tmp_path
     assert run.result(SOON_S) == []
 
 
-def test_cancelling_ends_all_descendants(jobs, tmp_path: Path) -> None:
+def test_cancelling_stops_all_descendants(jobs, tmp_path: Path) -> None:
     run = jobs["cancelled"].shell.start(tmp_path)
     (pid,) = until(lambda: starts(tmp_path))
     watcher = watcher_of(pid)
@@ -265,7 +265,7 @@ def test_cancelling_ends_all_descendants(jobs, tmp_path: Path) -> None:
     until(lambda: all(map(has_ended, [*descendants(tmp_path), watcher])))
 
 
-def test_a_timeout_ends_all_descendants_before_the_next_attempt(jobs, tmp_path: Path) -> None:
+def test_a_timeout_stops_all_descendants_before_the_next_attempt(jobs, tmp_path: Path) -> None:
     run = jobs["timed out"].shell.start(tmp_path, timeout_s=2, attempts=10)
     assert run.result(SOON_S) == []
     assert len(descendants(tmp_path)) > len(COMMANDS)
@@ -302,7 +302,7 @@ def test_a_step_does_not_clean_up_at_the_deadline_of_a_drain(jobs, tmp_path: Pat
     assert not (tmp_path / "cleaned up").exists()
 
 
-def test_the_wait_for_resources_counts_towards_no_time_limit(jobs, tmp_path: Path) -> None:
+def test_the_wait_for_resources_counts_toward_no_timeout(jobs, tmp_path: Path) -> None:
     @ray.remote(num_cpus=ray.cluster_resources()["CPU"])
     class Occupant:
         pass
@@ -318,14 +318,14 @@ def test_the_wait_for_resources_counts_towards_no_time_limit(jobs, tmp_path: Pat
     assert run.result(SOON_S) == ("first", None, True)
 
 
-def test_cancelling_ends_a_process_that_waits_for_resources(jobs, tmp_path: Path) -> None:
+def test_cancelling_stops_a_process_that_waits_for_resources(jobs, tmp_path: Path) -> None:
     run = jobs["infeasible"].fit.start(tmp_path, ray_options={"resources": {"TPU": 1}})
     until(processes)
     run.cancel()
     until(lambda: not processes())
 
 
-def test_a_cancelled_process_ends_with_its_tasks_even_without_a_host(jobs, tmp_path: Path) -> None:
+def test_a_cancelled_process_exits_with_its_tasks_even_without_a_host(jobs, tmp_path: Path) -> None:
     run = jobs["tasks"].wait_for_task.start(tmp_path)
     pid = until(lambda: (tmp_path / "task").exists() and (tmp_path / "task").read_text())
     run.cancel(force=True)
@@ -347,7 +347,7 @@ def test_an_environment_that_cannot_be_built_is_named(jobs, tmp_path: Path) -> N
         jobs["environment"].fit.start(tmp_path, ray_options=options).result(SOON_S)
 
 
-def test_a_restored_copy_has_its_own_process_and_a_shutdown_ends_it(
+def test_a_restored_copy_has_its_own_process_and_a_shutdown_stops_it(
     island, jobs, name: str, tmp_path: Path
 ) -> None:
     run = jobs["copied"].fit.start(tmp_path)

@@ -262,7 +262,7 @@ def test_a_runtime_env_that_fails_is_reported(island: Island) -> None:
     assert readers[0].file(__file__)
 
 
-def test_local_files_are_refused_over_ray_client(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_files_are_rejected_over_ray_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(environments, "ray_client_id", lambda: "a client")
     monkeypatch.setattr(environments, "call_ray", lambda function, *arguments: function(*arguments))
     portable = environments.RayEnvironments("shop", None, None, None).portable

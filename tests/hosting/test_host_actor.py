@@ -12,7 +12,7 @@ from paxos_ray.hosting import host_actor
 
 
 @pytest.mark.parametrize("error", [None, IslandShutDown("ended"), UnknownObject("retired")])
-def test_a_host_that_is_not_needed_ends_without_an_error(
+def test_a_host_that_is_not_needed_exits_without_an_error(
     error: Exception | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(host_actor, "os", Mock())  # it would end this process

@@ -141,7 +141,7 @@ def test_a_circle_of_calls_between_hosts_raises(tallies: paxos_ray.Actors) -> No
         tallies[1].ask_back(2, timeout_s=SOON_S)
 
 
-def test_a_method_cannot_end_its_host(island: Island, tallies: paxos_ray.Actors) -> None:
+def test_a_method_cannot_stop_its_host(island: Island, tallies: paxos_ray.Actors) -> None:
     until(lambda: tallies.status().settled)
     hosts = tallies.status().hosts
     for method in (tallies["ann"].leave, tallies["ann"].leave_async):
@@ -242,7 +242,7 @@ def test_a_call_that_kills_its_hosts_fails_alone(tallies: paxos_ray.Actors) -> N
 
 
 @pytest.mark.slow
-def test_earlier_code_goes_on_if_new_hosts_cannot_start(island: Island) -> None:
+def test_earlier_code_continues_if_new_hosts_cannot_start(island: Island) -> None:
     options = {"runtime_env": {"env_vars": {"FLAVOUR": "salt"}}}
     actors = island.actors("salted", tally_class(), hosts=1, ray_options=options)
     assert actors[0].describe()[3] == "salt"

@@ -36,7 +36,7 @@ def job_class(release) -> type:
     return Job
 
 
-def test_no_step_runs_beside_that_of_a_killed_or_replaced_host(cluster, tmp_path: Path) -> None:
+def test_no_step_overlaps_a_step_of_a_killed_or_replaced_host(cluster, tmp_path: Path) -> None:
     def starts():
         return {int(path.name.split()[1]) for path in tmp_path.glob("start *")}
 

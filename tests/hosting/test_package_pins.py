@@ -6,7 +6,7 @@ from paxos_ray import RayNotInitialised
 from paxos_ray.hosting import task_versions
 
 
-def test_it_is_renewed_through_errors_until_its_connection_ends(monkeypatch):
+def test_it_is_renewed_through_errors_until_its_connection_closes(monkeypatch):
     monkeypatch.setattr(task_versions, "PIN_S", 0)
     pin = Mock(side_effect=[ConnectionError, None, SystemExit("renewed for a later connection")])
     monkeypatch.setattr(task_versions, "call_ray", pin)

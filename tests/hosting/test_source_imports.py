@@ -59,7 +59,7 @@ def release(island, project):  # noqa: F811
         (f"paxos_ray.attach({ISLAND!r}).actors('other', Order)", "calls island.actors"),
     ],
 )
-def test_the_earlier_code_goes_on_after_a_failed_import(release, top, error):
+def test_the_earlier_code_continues_after_a_failed_import(release, top, error):
     orders = release("orders", "asyncio.get_event_loop().run_until_complete(asyncio.sleep(0))")
     pid = orders["a"].pid()
     with pytest.raises(InvalidClass, match=f"(?s){error}.*The earlier code goes on"):

@@ -31,7 +31,9 @@ GPU = {"GPU": 0.3333}
         ([Demand({**GPU, "CPU": 1}, set(), False)], MISSING_AFTER_MS, ""),
     ],
 )
-def test_only_a_lasting_lack_of_the_same_resources_is_an_alarm(demands, age_ms, shortage) -> None:
+def test_only_a_sustained_shortage_of_the_same_resources_raises_an_alarm(
+    demands, age_ms, shortage
+) -> None:
     assert shortage_of(ActorRecord({"GPU": 1 / 3}, "", None), demands, age_ms) == shortage
 
 

@@ -45,7 +45,7 @@ def ticks_on(island: paxos_ray.Island) -> None:
     until(lambda: ticks.value(timeout_s=SOON_S) > before + 1)
 
 
-def test_timers_go_on_after_a_crash_and_a_restore(name: str, tmp_path: Path) -> None:
+def test_timers_continue_after_a_crash_and_a_restore(name: str, tmp_path: Path) -> None:
     options = {"storage": tmp_path / "files", "archive": tmp_path / "archive", "secret": SECRET}
     island = paxos_ray.launch(name, **options)
     clocks = island.actors("clocks", clock_class(), hosts=1, attempts=1)

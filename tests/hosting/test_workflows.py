@@ -201,7 +201,7 @@ def test_results_and_errors_of_ray_are_replayed(jobs, job) -> None:
     assert "raise Negative(number)" in steps[-1].attempts[-1].error
 
 
-def test_a_step_that_another_waits_for_begins_beyond_the_limit(jobs) -> None:
+def test_a_step_that_another_waits_for_starts_beyond_the_limit(jobs) -> None:
     def await_child():
         from paxos_ray.durable.host.steps import step_threads
 
@@ -251,7 +251,7 @@ def test_awaiting_a_reference_says_to_make_it_a_step(jobs) -> None:
         jobs["reference"].await_reference.start().result(SOON_S)
 
 
-def test_a_run_goes_on_in_a_restored_island_with_a_secret(name: str, tmp_path: Path) -> None:
+def test_a_run_continues_in_a_restored_island_with_a_secret(name: str, tmp_path: Path) -> None:
     options = {"parliament_floor": 1, "secret": SECRET}
     island = paxos_ray.launch(name, 1, **options)
     run = island.actors("jobs", job_class(), hosts=1)["a"].count.start(island.counter("steps"))
@@ -266,7 +266,7 @@ def test_a_run_goes_on_in_a_restored_island_with_a_secret(name: str, tmp_path: P
     assert (island.counter("steps").value(), run.status().state) == (1, "waiting")
 
 
-def test_runs_and_their_callers_go_on_after_a_recovery(name: str, tmp_path: Path) -> None:
+def test_runs_and_their_callers_continue_after_a_recovery(name: str, tmp_path: Path) -> None:
     def pay(counter, permit):
         count = counter.increment()
         while not permit.exists():

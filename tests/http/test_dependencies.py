@@ -116,7 +116,7 @@ def test_what_a_dependency_raises_instead_counts(serve_with: Any, scope: str) ->
         problem(web.post("/a/fail?to=nothing", json={"how": "sold"}), 409)
 
 
-def test_a_commit_that_fails_is_the_answer(serve_with: Any) -> None:
+def test_a_commit_that_fails_is_the_response(serve_with: Any) -> None:
     from fastapi import HTTPException
 
     def transaction() -> Iterator[None]:

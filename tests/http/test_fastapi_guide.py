@@ -45,7 +45,7 @@ def test_its_tests(tmp_path: Path, port: int) -> None:
     Project(tmp_path, "shop", port).run(TEST)
 
 
-def test_a_run_goes_on_through_a_reload(tmp_path: Path, port: int) -> None:
+def test_a_run_continues_through_a_reload(tmp_path: Path, port: int) -> None:
     project = Project(tmp_path, "shop", port)
     module = tmp_path / "shop/orders.py"
     edited = module.read_text().replace("* 100", "* 2_500")

@@ -119,7 +119,7 @@ def test_curl_and_a_browser_through_kills(name: str, chromium: Any, tmp_path: Pa
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
-def test_the_command_goes_on_after_a_restore(name: str, tmp_path: Path) -> None:
+def test_the_command_continues_after_a_restore(name: str, tmp_path: Path) -> None:
     def add(key: str) -> httpx.Response:
         url = f"http://127.0.0.1:{port}/orders/ann/add"
         headers = {"Idempotency-Key": key}

@@ -34,7 +34,7 @@ def test_the_class_gives_the_same_routes_as_the_island(web: Any) -> None:
     assert application().openapi() == web.app.openapi()
 
 
-def test_the_fixture_stands_in_for_any_name(orders: Any, listen: Any) -> None:
+def test_the_fixture_replaces_any_name(orders: Any, listen: Any) -> None:
     web = listen(application())
     assert web.post("/a/add", json=ROPE).is_success
     assert orders["a"].count() == 1

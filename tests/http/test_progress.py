@@ -109,7 +109,7 @@ def test_a_run_behind_paused_ones_shows_neither_their_errors_nor_their_keys(jobs
 
 
 @pytest.mark.parametrize("group", ["my orders", "ann's"])
-def test_an_odd_name_of_a_step_shows_no_part_of_the_text(jobs: Any, group: str) -> None:
+def test_an_odd_step_name_reveals_no_part_of_the_text(jobs: Any, group: str) -> None:
     from paxos_ray.http.progress import waits_of
 
     text = f"the step {group}.add at the actor 'acme/ann', a timer"

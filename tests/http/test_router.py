@@ -214,7 +214,7 @@ def test_events_through_a_kill_and_after_the_end(web: Any, paxos_island: Any) ->
 
 
 @pytest.mark.slow
-def test_a_silent_stream_goes_on(web: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_stream_continues(web: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.http.runs.PING_INTERVAL_S", 0.01)
     run = start(web, "go")
     with web.stream("GET", f"{run}/events") as stream:
@@ -225,7 +225,9 @@ def test_a_silent_stream_goes_on(web: Any, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.slow
-def test_clients_that_leave_end_their_requests(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_that_leave_cancel_their_requests(
+    serve: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     import httpx
 
     monkeypatch.setattr("paxos_ray.http.runs.PING_INTERVAL_S", 1_000)
@@ -275,7 +277,7 @@ def test_a_start_does_not_wait_for_the_calls_of_the_servers_own_code(web: Any, o
     assert orders.waiting() == 1, "the start, and no placeholder"
 
 
-def test_calls_beyond_the_capacity_are_refused(
+def test_calls_beyond_the_capacity_are_rejected(
     serve: Any, web: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = start(web, "go")
@@ -351,7 +353,7 @@ def test_tenants_share_nothing(serve: Any, orders: Any) -> None:
     assert owners == {"x/y/z": "x", "x%2Fy/z": "x/y", "x%252Fy/z": "x%2Fy"}
 
 
-def test_mistakes_of_the_application_are_found_at_once(serve: Any) -> None:
+def test_application_mistakes_are_detected_immediately(serve: Any) -> None:
     for options, why in (
         ({"methods": ["ad"]}, "not among the methods"),
         ({"methods": "add"}, "a list of names"),

@@ -131,7 +131,7 @@ def test_without_a_tenant_it_is_a_string(bank: Any, accounts: Any) -> None:
     assert TypeAdapter(TenantKey).json_schema() == {"type": "string"}
 
 
-def test_a_key_that_cannot_be_reached_is_refused(keys: Any) -> None:
+def test_a_key_that_cannot_be_reached_is_rejected(keys: Any) -> None:
     lazy = TypeAdapter(Iterable[TenantKey]).validate_python(["a"])
     with pytest.raises(paxos_ray.InvalidArgument, match="cannot be inside"):
         keys.added(lazy, shape_of(Iterable[TenantKey]))
@@ -164,7 +164,7 @@ def test_keys_that_are_easily_missed(keys: Any, annotation: Any, sent: Any) -> N
         (Annotated[dict[TenantKey, int], AfterValidator(MappingProxyType)], {"a": 1}),
     ],
 )
-def test_keys_in_a_container_of_another_kind_are_refused(
+def test_keys_in_a_container_of_another_kind_are_rejected(
     keys: Any, annotation: Any, sent: Any
 ) -> None:
     with pytest.raises(paxos_ray.InvalidArgument, match="cannot be inside"):
@@ -216,7 +216,7 @@ def test_the_transfer_of_the_guide(paxos_island: Any, listen: Any) -> None:
     assert accounts.inspect("acme/bob").attributes == {"balance": 105}
 
 
-def test_a_key_that_is_only_passed_to_post_init_is_refused(keys: Any) -> None:
+def test_a_key_that_is_only_passed_to_post_init_is_rejected(keys: Any) -> None:
     @dataclass
     class Draft:
         to: InitVar[TenantKey]

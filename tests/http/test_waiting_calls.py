@@ -82,7 +82,7 @@ def server(serve: Any, paxos_island: Any, monkeypatch: pytest.MonkeyPatch) -> An
     return server
 
 
-def test_only_the_waiting_calls_of_that_tenant_are_refused(server: Any) -> None:
+def test_only_the_waiting_calls_of_that_tenant_are_rejected(server: Any) -> None:
     site = server()
     site.block("bolt", "b")
     assert site.abandon("bolt", "b", SMALL) == 504

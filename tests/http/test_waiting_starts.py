@@ -28,7 +28,7 @@ def occupy(web: Any, orders: Any, tenant: str) -> None:
     until(lambda: orders.run(f"{tenant}/a", "open").status().waits_for == "the signal 'approval'")
 
 
-def test_only_that_tenants_starts_and_large_signals_are_refused(serve: Any, orders: Any) -> None:
+def test_only_that_tenants_starts_and_large_signals_are_rejected(serve: Any, orders: Any) -> None:
     web, replica = (serve(tenant=lambda company: company) for _ in range(2))
     for tenant in ("bolt", "acme"):
         occupy(web, orders, tenant)

@@ -36,7 +36,7 @@ pytestmark = [
 ]
 
 
-def test_an_island_goes_on_from_its_archive(name: str, tmp_path: Path) -> None:
+def test_an_island_resumes_from_its_archive(name: str, tmp_path: Path) -> None:
     url = str(tmp_path / "archive")
     secret = "known to its friends"
     island = launch(name, archive=url, secret=secret)
@@ -166,7 +166,7 @@ def test_a_shutdown_checks_the_archive_of_an_island_that_has_lost_its_coordinato
 
 
 @pytest.mark.parametrize("gives_up", [False, True])
-def test_an_island_that_does_not_answer_is_ended_only_without_its_archive(
+def test_an_island_that_does_not_respond_is_stopped_only_without_its_archive(
     name: str, tmp_path: Path, freeze: Callable[..., None], gives_up: bool
 ) -> None:
     island = launch(name, 1, archive=tmp_path)
@@ -187,7 +187,7 @@ def test_an_island_that_does_not_answer_is_ended_only_without_its_archive(
         assert restore(name, tmp_path, 1).counter("visits").value() == 11
 
 
-def test_a_hung_island_is_ended_by_a_program_that_knows_of_no_archive(
+def test_a_hung_island_is_stopped_by_a_program_that_knows_of_no_archive(
     name: str, freeze: Callable[..., None], caplog: pytest.LogCaptureFixture
 ) -> None:
     island = launch(name, 1)
@@ -199,7 +199,7 @@ def test_a_hung_island_is_ended_by_a_program_that_knows_of_no_archive(
 
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["frozen", "killed"])
-def test_an_island_goes_on_if_its_leader_fails_before_the_final_flush(
+def test_an_island_continues_if_its_leader_fails_before_the_final_flush(
     name: str,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -263,7 +263,7 @@ def test_a_node_that_can_only_read_the_archive_is_named(
 
 
 @pytest.mark.parametrize("writes", [2, 30], ids=["fewer writes", "more writes"])
-def test_an_earlier_copy_of_the_files_begins_a_new_span(name: str, tmp_path: Path, writes) -> None:
+def test_an_earlier_copy_of_the_files_starts_a_new_span(name: str, tmp_path: Path, writes) -> None:
     storage, copy, url = tmp_path / "files", tmp_path / "copy", tmp_path / "archive"
 
     def run(counter: str, writes: int) -> None:

@@ -28,7 +28,7 @@ def control_with(*progress: Progress) -> Mock:
     return control
 
 
-def test_a_request_to_renew_names_the_target_that_it_began_with() -> None:
+def test_a_request_to_renew_names_the_target_that_it_started_with() -> None:
     control = control_with(IDLE, RENEWING, replace(IDLE, target=NEXT_TARGET))
     with pytest.raises(Superseded):
         citizen_renewal.replace_citizens(control, ("a",), SOON_S, Deadline(SOON_S), False)

@@ -56,7 +56,7 @@ def drop_cached_pages(name, id):
 
 
 @pytest.mark.may_log("this citizen cannot start", "this citizen is stopping permanently")
-def test_a_flipped_key_ends_the_leader_before_it_answers(name, tmp_path):
+def test_a_flipped_key_stops_the_leader_before_it_responds(name, tmp_path):
     island, accounts = launch_bank(name, tmp_path)
     for key in ("annabel", *map(str, range(60))):
         accounts[key].deposit(1_000)

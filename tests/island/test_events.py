@@ -63,7 +63,7 @@ def test_a_stored_island_keeps_its_events(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens", "ignore::paxos_ray.SharedDisk")
-def test_hosts_that_ended_with_their_island_cause_no_warning(name: str, tmp_path: Path) -> None:
+def test_hosts_that_stopped_with_their_island_cause_no_warning(name: str, tmp_path: Path) -> None:
     island = launch(name, 1, storage=tmp_path)
     (old,) = island.actors("carts", Cart, hosts=1).status().hosts
     island.shutdown()

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
 @pytest.mark.may_log("The disks are full")
-def test_writes_wait_for_room_and_reads_go_on(disk: Path, name: str) -> None:
+def test_writes_wait_for_space_and_reads_continue(disk: Path, name: str) -> None:
     island = launch(name, storage=disk, storage_sync=False)
     shelf, pids = island.map("shelf"), {each.pid for each in island.status().citizens}
     shelf.put("small", 1)

@@ -49,7 +49,7 @@ def bell_class() -> type:
     return Bell
 
 
-def test_calls_and_deployments_fail_at_once_but_messages_wait(tmp_path: Path) -> None:
+def test_calls_and_deployments_fail_immediately_but_messages_wait(tmp_path: Path) -> None:
     with testing.island() as island:
         island.actors("reminders", reminder_class())["ann"].start(str(tmp_path / "mail"))
         with island._server._lock:

@@ -42,7 +42,7 @@ def test_a_launched_island_has_the_asked_for_shape(island: Island) -> None:
     assert set(government.acclimated) == set(government.citizens)
 
 
-def test_increments_are_answered_in_order_with_the_new_value(island: Island) -> None:
+def test_increments_complete_in_order_with_the_new_value(island: Island) -> None:
     counter = island.counter(counter_name())
     responses = [counter.increment.remote(n) for n in (1, 2, 3)]
     assert [response.result(SOON_S) for response in responses] == [1, 3, 6]
@@ -68,7 +68,7 @@ def test_a_read_sees_what_was_acknowledged_before_it(island: Island) -> None:
         assert counter.value(timeout_s=SOON_S) == expected
 
 
-def test_many_counters_are_read_at_once(island: Island) -> None:
+def test_many_counters_are_read_in_one_call(island: Island) -> None:
     names = [counter_name() for _ in range(3_000)]
     responses = [island.counter(name).increment.remote(n) for n, name in enumerate(names)]
     assert [response.result(SOON_S) for response in responses] == list(range(3_000))

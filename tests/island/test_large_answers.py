@@ -40,7 +40,7 @@ def stock(island: Island) -> Any:
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "session", "eventual"])
-def test_a_large_answer_is_complete_or_refused(stock: Any, consistency: Any) -> None:
+def test_a_large_response_is_complete_or_rejected(stock: Any, consistency: Any) -> None:
     ask = stock.range.options(consistency=consistency)
     items, cursor = ask("", None, 1_200, timeout_s=SOON_S)
     assert [item[:2] for item in items] == [(f"{number:04}", number) for number in range(1_200)]

@@ -111,7 +111,7 @@ def test_damaged_copies_are_found_and_repaired(name: str, tmp_path: Path) -> Non
     assert [copy.read_bytes() for copy in copies()] == [whole] * 3
 
 
-def test_a_value_that_the_disk_cannot_hold_is_refused(disk: Path, name: str) -> None:
+def test_a_value_that_the_disk_cannot_hold_is_rejected(disk: Path, name: str) -> None:
     island = paxos_ray.launch(name, storage=disk, storage_sync=False)
     models, pids = island.large_map("models"), {each.pid for each in island.status().citizens}
     models.put("v1", "small")

@@ -99,7 +99,7 @@ def test_reads_watches_and_streams_take_the_same_lines(
     until(lambda: lines_to_citizens(island) <= {None})
 
 
-def test_the_deputy_is_called_by_a_line_at_once(name: str) -> None:
+def test_the_deputy_is_called_over_a_line_immediately(name: str) -> None:
     island = launch(name)
     counter = island.counter("sold")
     assert counter.increment(1, timeout_s=SOON_S) == 1

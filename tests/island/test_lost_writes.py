@@ -14,7 +14,7 @@ from tests.support.soon import await_status, until
 @pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.may_log("replicas of .* disagree")
-def test_the_others_keep_their_state_and_the_leader_is_replaced_at_once(name):
+def test_the_others_keep_their_state_and_the_leader_is_replaced_immediately(name):
     class Account:
         balance = 0
 

@@ -34,7 +34,9 @@ def island(cluster: str) -> Iterator[Island]:
     island.shutdown()
 
 
-def test_a_waiting_client_is_answered_in_order_and_stays_within_its_limit(island: Island) -> None:
+def test_a_waiting_client_gets_responses_in_order_and_stays_within_its_limit(
+    island: Island,
+) -> None:
     counter = island.counter("waits")
     most, responses = 0, []
     for _ in range(1_000):
@@ -45,7 +47,7 @@ def test_a_waiting_client_is_answered_in_order_and_stays_within_its_limit(island
     assert island.backlog[:2] == (0, 0)
 
 
-def test_overload_can_raise_an_error_and_refused_calls_are_not_made(
+def test_overload_can_raise_an_error_and_rejected_calls_are_not_made(
     island: Island,
 ) -> None:
     counter = island.counter("told")
@@ -138,7 +140,7 @@ def test_the_status_shows_what_processes_hold_and_which_limits_are_near(island: 
         assert (alarm in status.alarms) == (weight >= 1_000)
 
 
-def test_invalid_limits_and_options_are_refused(island: Island) -> None:
+def test_invalid_limits_and_options_are_rejected(island: Island) -> None:
     for wrong in ({"log_bytes": 0}, {"client_bytes": 1.5}, {"alarm": 0}, {"alarm": 1.1}):
         with pytest.raises(InvalidArgument):
             Limits(**wrong)

@@ -104,7 +104,7 @@ def test_filesystems_that_nodes_share(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["overlay", "fuse.fuse-overlayfs"])
-def test_files_that_end_with_a_container(
+def test_files_that_disappear_with_a_container(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     warned = outcome("ext4 /dev/sda", f"{kind} overlay", f"{kind} overlay")

@@ -140,7 +140,7 @@ def test_a_program_exits_cleanly_whatever_it_has_used(
     run(PROGRAMS[what] + END[end], cluster, island)
 
 
-def test_daemon_threads_that_wait_at_the_end_print_nothing(
+def test_daemon_threads_that_wait_at_exit_print_nothing(
     cluster: str, island: Island, name: str
 ) -> None:
     assert run(WAITERS, cluster, island, name) == ""
@@ -149,7 +149,7 @@ def test_daemon_threads_that_wait_at_the_end_print_nothing(
 
 
 @pytest.mark.parametrize("end", END)
-def test_a_lock_held_by_a_program_is_released_when_it_ends(
+def test_a_lock_held_by_a_program_is_released_when_it_exits(
     cluster: str, island: Island, end: str
 ) -> None:
     name = uuid.uuid4().hex
@@ -161,7 +161,7 @@ def test_a_lock_held_by_a_program_is_released_when_it_ends(
     assert island.counter("count").value(timeout_s=SOON_S) == before + 1
 
 
-def test_a_program_ends_though_its_island_hangs(cluster: str, island: Island) -> None:
+def test_a_program_exits_even_if_its_island_hangs(cluster: str, island: Island) -> None:
     hang = """
 count.increment()
 status = island.status()
@@ -218,7 +218,7 @@ def test_a_lock_held_by_a_task_is_released_when_it_returns(island: Island, tmp_p
 
 
 @pytest.mark.usefixtures("cluster")
-def test_a_lock_held_by_an_actor_is_released_when_it_ends(island: Island) -> None:
+def test_a_lock_held_by_an_actor_is_released_when_it_exits(island: Island) -> None:
     class Actor:
         def hold(self, name: str, lock: str) -> int:
             return attach(name).lock(lock).acquire(timeout_s=SOON_S)

@@ -31,7 +31,7 @@ def test_a_quota_is_a_number_of_bytes(quota: Any) -> None:
             start("shop", quota_bytes=quota)
 
 
-def test_a_local_island_is_full_and_has_room_at_once() -> None:
+def test_a_local_island_is_full_and_regains_space_immediately() -> None:
     with testing.island(quota_bytes=QUOTA) as island:
         notes, jobs = island.deploy("notes", Notes), island.queue("jobs")
         for make_room in (notes.clear, lambda: island.set_quota(None)):
@@ -86,7 +86,7 @@ class Chat:
         return len(self.lines)
 
 
-def test_actors_can_shrink_and_their_messages_wait_for_room() -> None:
+def test_actors_can_shrink_and_their_messages_wait_for_space() -> None:
     with testing.island(quota_bytes=QUOTA) as island:
         chats = island.actors("chats", Chat, attempts=1)
         chats["bob"].say.options(delay_ms=100).send(10_000)
@@ -124,7 +124,7 @@ class Writer:
 
 
 @pytest.mark.slow
-def test_steps_and_their_tasks_wait_for_room(name: str) -> None:
+def test_steps_and_their_tasks_wait_for_space(name: str) -> None:
     island = paxos_ray.launch(name, 1)
     writers = island.actors("writers", Writer, hosts=1)
     runs = {kind: writers[kind].write.start(kind) for kind in ("thread", "detached", "task")}

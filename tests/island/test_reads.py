@@ -60,7 +60,7 @@ def who_answer(notes: Any, consistency: Any, reads: int = 400) -> set[int]:
 
 
 @pytest.mark.parametrize("consistency", ["session", "eventual"])
-def test_all_citizens_answer_including_new_ones(
+def test_all_citizens_serve_reads_including_new_ones(
     island: Island, name: str, consistency: str
 ) -> None:
     notes = island.deploy(name, Notes)
@@ -78,7 +78,7 @@ def test_all_citizens_answer_including_new_ones(
         island.scale(3)
 
 
-def test_the_leader_answers_linearizable_reads(island: Island, name: str) -> None:
+def test_the_leader_serves_linearizable_reads(island: Island, name: str) -> None:
     notes = island.deploy(name, Notes)
     assert who_answer(notes, "linearizable") == {await_status(island, is_whole).leader_pid}
 
@@ -137,7 +137,7 @@ def test_invalid_reads_raise_where_they_are_made(island: Island, name: str) -> N
             notes.look.options(consistency=consistency)(1, timeout_s=SOON_S)
 
 
-def test_slow_queries_are_answered(island: Island, name: str) -> None:
+def test_slow_queries_complete(island: Island, name: str) -> None:
     """Each takes longer than a citizen may be silent, and a citizen answers one at a time."""
     notes = island.deploy(name, Notes)
     island.settled(timeout_s=SOON_S)
@@ -163,7 +163,7 @@ def test_reads_do_not_depend_on_a_silent_citizen(island: Island, name: str) -> N
     await_status(island, is_whole)
 
 
-def test_without_a_majority_only_eventual_and_session_reads_are_answered(
+def test_without_a_majority_only_eventual_and_session_reads_are_served(
     cluster: str,
 ) -> None:
     island = launch(f"reads-{uuid.uuid4().hex[:8]}", audit_s=0)

@@ -83,7 +83,7 @@ def ask(citizen: CitizenEndpoints, number: int) -> list[tuple[int, str]]:
     return [(result.number, result.status) for result in turn.results]
 
 
-def test_a_citizen_records_an_answer_before_it_sends_it(tmp_path: Path) -> None:
+def test_a_citizen_records_a_response_before_it_sends_it(tmp_path: Path) -> None:
     citizen = founder(tmp_path)
     (path,) = records(tmp_path)
     assert path.name == "founder.republic.jsonl"
@@ -112,7 +112,7 @@ def test_a_citizen_starts_even_if_it_cannot_be_recorded(
 
 
 @pytest.mark.may_log("this citizen is stopping: MemoryError")
-def test_an_entry_that_ends_the_process_is_recorded(
+def test_an_entry_that_kills_the_process_is_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     citizen = founder(tmp_path)
@@ -137,7 +137,7 @@ def test_an_entry_that_ends_the_process_is_recorded(
 
 
 @pytest.mark.may_log("this citizen is stopping: MemoryError")
-def test_a_process_ends_though_its_record_cannot_be_flushed(
+def test_a_process_exits_even_if_its_record_cannot_be_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If memory is short for an entry, it may be short for the record, too. The process must end

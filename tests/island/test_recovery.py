@@ -200,7 +200,7 @@ def test_a_silent_citizen_is_not_assumed_dead(name: str) -> None:
 
 
 @pytest.mark.usefixtures("impatient")
-def test_a_recovery_is_refused_if_a_silent_citizen_returns_in_time(
+def test_a_recovery_is_rejected_if_a_silent_citizen_returns_in_time(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     island = launch(name)

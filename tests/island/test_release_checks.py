@@ -19,7 +19,7 @@ def client_of_upgraded_island(closed_by: Exception | None) -> Mock:
     return client
 
 
-def test_a_client_that_the_island_has_refused_begins_no_renewal() -> None:
+def test_a_client_that_the_island_has_rejected_starts_no_renewal() -> None:
     """It would replace the citizens, and then fail to replace the hosts."""
     check_releases(client_of_upgraded_island(None), Deadline(None))
     with pytest.raises(UpgradeNeeded, match="attach to it again"):

@@ -83,7 +83,7 @@ def classes_of_citizens() -> int:
     return sum(b"CitizenActor" in each for each in stored)
 
 
-def test_further_citizens_do_not_store_their_class_again(name: str) -> None:
+def test_additional_citizens_do_not_store_their_class_again(name: str) -> None:
     before = classes_of_citizens()
     island = launch(name, 3, progress=False)
     island.scale(4, progress=False)

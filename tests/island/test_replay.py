@@ -66,7 +66,7 @@ def launch_archived(*arguments, **options):
 
 
 @pytest.mark.may_log("this citizen cannot start: .*'till'")
-def test_a_start_without_a_module_is_refused(name, installed, tmp_path: Path) -> None:
+def test_a_start_without_a_module_is_rejected(name, installed, tmp_path: Path) -> None:
     places = {"storage": tmp_path / "files", "archive": tmp_path / "archive"}
     island = launch_archived(name, **places)
     till = island.deploy("till", till_with(installed.install(PRICES)))

@@ -76,7 +76,7 @@ def state() -> Any:
 
 
 @pytest.mark.parametrize(("kind", "method"), DOORS, ids=lambda each: str(each))
-def test_each_method_refuses_unsigned_and_forged_calls(
+def test_each_method_rejects_unsigned_and_forged_calls(
     island: Island, kind: str, method: str
 ) -> None:
     before = state()
@@ -149,7 +149,7 @@ def test_an_island_can_only_be_used_with_its_secret(island: Island, way: str) ->
     assert island.counter("count").value(timeout_s=SOON_S) == before
 
 
-def test_a_secret_for_an_island_without_one_is_refused(name: str) -> None:
+def test_a_secret_for_an_island_without_one_is_rejected(name: str) -> None:
     launch(name, timeout_s=SOON_S).counter("count").increment(1, timeout_s=SOON_S)
     with pytest.raises(WrongSecret, match="without a secret"):
         attach(name, secret=SECRET)
@@ -297,7 +297,7 @@ def test_handles_with_a_secret_do_not_reach_a_later_island(name: str) -> None:
 
 
 @pytest.mark.parametrize("secret", ["", "short", b"0123456789abcde", 5, ["a" * 16]])
-def test_invalid_secrets_are_refused(secret: Any) -> None:
+def test_invalid_secrets_are_rejected(secret: Any) -> None:
     with pytest.raises(InvalidArgument):
         launch("never", secret=secret)
     assert "never" not in paxos_ray.islands()

@@ -66,7 +66,7 @@ def control_with(*answering: str) -> Control:
     return control  # type: ignore[no-any-return]
 
 
-def test_waiting_for_the_shape_ends_only_when_all_voters_answer() -> None:
+def test_waiting_for_the_shape_ends_only_when_all_voters_respond() -> None:
     assert control_with("abd", "abc").await_target("scale", TARGET, SOON_S, False) == GOVERNMENT
     with pytest.raises(TimedOut, match="c does not answer"):
         control_with("abd").await_target("scale", TARGET, 0.01, False)
@@ -88,7 +88,7 @@ def progress_of_copy(copied_bytes: int, acclimated: str = "abc") -> Progress:
     ],
     ids=["advances", "next citizen", "stands still", "has failed", "begins again"],
 )
-def test_no_time_limit_ends_the_wait_for_a_copy_that_advances(
+def test_no_timeout_interrupts_the_wait_for_a_copy_that_advances(
     copies: list[tuple[int, str]], waits: bool
 ) -> None:
     control, deadline = control_with("abc"), Deadline(SOON_S)

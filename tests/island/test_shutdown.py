@@ -193,7 +193,7 @@ def test_an_island_whose_actors_hang_can_be_shut_down(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_the_error_names_actors_that_do_not_answer(cluster: Cluster) -> None:
+def test_the_error_names_actors_that_do_not_respond(cluster: Cluster) -> None:
     first = cluster.launch("first")
     for each in cluster.of("first"):
         each.hangs = True

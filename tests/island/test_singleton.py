@@ -127,7 +127,7 @@ def test_a_class_needs_no_initialiser(island: Island) -> None:
         island.singleton("other", Clock, 5)
 
 
-def test_a_frozen_one_ends_before_another_begins(island: Island) -> None:
+def test_a_frozen_one_exits_before_another_starts(island: Island) -> None:
     """It cannot renew its lock, and resumes after another actor could have taken it."""
     actor = island.singleton("frozen", Greeter, "cyd", ray_options={"num_cpus": 0})
     assert ray.get(actor.greet.remote(), timeout=SOON_S) == "cyd greets"
@@ -139,7 +139,7 @@ def test_a_frozen_one_ends_before_another_begins(island: Island) -> None:
     assert until(lambda: (report := about(actor))[2] != pid and report)[3] > token
 
 
-def test_what_is_no_plain_class_is_refused(island: Island) -> None:
+def test_anything_but_a_plain_class_is_rejected(island: Island) -> None:
     with pytest.raises(InvalidArgument, match="plain class"):
         island.singleton("x", ray.remote(Scheduler), "ann")
     with pytest.raises(InvalidArgument, match="takes a class"):

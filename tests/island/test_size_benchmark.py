@@ -66,7 +66,7 @@ def test_the_report_has_the_worst_value_of_all_steps() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmark reads /proc")
-def test_the_memory_of_a_process_includes_that_of_its_children() -> None:
+def test_the_memory_of_a_process_includes_its_children() -> None:
     code = "held = b'x' * (100 << 20); print(flush=True); input()"
     before = of_family_mib(os.getpid())
     with subprocess.Popen(

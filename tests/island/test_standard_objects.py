@@ -173,7 +173,7 @@ def test_a_handle_has_all_methods_of_its_machine(island: Island, machine: Any) -
     assert type(handle) is getattr(paxos_ray, type(handle).__name__)
 
 
-def test_an_object_of_another_kind_is_refused(island: Island, name: str) -> None:
+def test_an_object_of_another_kind_is_rejected(island: Island, name: str) -> None:
     queue = island.queue(name)
     queue.offer("x")
     for call in (
@@ -196,7 +196,7 @@ def test_an_object_of_another_kind_is_refused(island: Island, name: str) -> None
     assert queue.peek() == [(1, "x", 0, 0)]
 
 
-def test_a_retired_object_begins_anew_with_the_next_change(island: Island, name: str) -> None:
+def test_a_retired_object_starts_over_with_the_next_change(island: Island, name: str) -> None:
     numbers = island.sequence(name)
     assert numbers.reserve(5) == 1
     island.retire(name)
@@ -208,7 +208,7 @@ def test_a_retired_object_begins_anew_with_the_next_change(island: Island, name:
         island.retire(name)
 
 
-def test_invalid_calls_are_refused_before_they_are_sent(island: Island, name: str) -> None:
+def test_invalid_calls_are_rejected_before_they_are_sent(island: Island, name: str) -> None:
     stock, lock = island.map(name), island.lock(f"{name} 2")
     bad: list[Any] = [
         lambda: stock.put.remote(),

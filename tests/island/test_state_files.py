@@ -114,7 +114,7 @@ def test_the_progress_of_a_restore_is_not_ahead_of_its_file(name, tmp_path, monk
     assert all(reported <= stored for reported, stored in progress), progress
 
 
-def test_an_archive_begins_with_the_rows_and_goes_on_with_the_log(name, tmp_path):
+def test_an_archive_starts_with_the_rows_and_continues_with_the_log(name, tmp_path):
     island, ledgers = launch_filled(name, tmp_path / "first", citizens=1)
     island.shutdown()
     archive = tmp_path / "archive"
@@ -163,7 +163,7 @@ def test_a_recovery_that_fails_leaves_no_part_of_its_copy(name, tmp_path, monkey
     ledgers.check(attach(name))
 
 
-def test_a_restore_without_room_for_all_citizens_leaves_nothing(name, tmp_path, monkeypatch):
+def test_a_restore_without_space_for_all_citizens_leaves_nothing(name, tmp_path, monkeypatch):
     island, _ = launch_filled(name, tmp_path / "original", citizens=1)
     backup = island.backup(tmp_path / "backup").url
     island.shutdown()
@@ -174,7 +174,7 @@ def test_a_restore_without_room_for_all_citizens_leaves_nothing(name, tmp_path, 
     assert not [path for path in (tmp_path / "copy").rglob("*") if path.is_file()]
 
 
-def test_an_earlier_state_file_is_refused(name, tmp_path):
+def test_an_earlier_state_file_is_rejected(name, tmp_path):
     island, ledgers = launch_filled(name, tmp_path, citizens=1)
     island.shutdown()
     path = state_path(*closed_files(tmp_path, name))
@@ -204,7 +204,7 @@ def test_events_name_the_damage_that_has_cost_the_majority(name, tmp_path):
 
 
 @pytest.mark.may_log("this citizen cannot start")
-def test_a_citizen_that_refuses_its_files_says_why_without_a_crash_dump(name, tmp_path):
+def test_a_citizen_that_rejects_its_files_says_why_without_a_crash_dump(name, tmp_path):
     island, _ = launch_filled(name, tmp_path, citizens=1)
     (citizen,) = island.status().citizens
     logs = Path(os.readlink(f"/proc/{citizen.pid}/fd/2")).parent

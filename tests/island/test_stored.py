@@ -46,7 +46,7 @@ def kill_citizens(island: Island) -> None:
             os.kill(citizen.pid, signal.SIGKILL)
 
 
-def test_nothing_is_lost_when_all_processes_end(
+def test_nothing_is_lost_when_all_processes_exit(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     island = launch(name, storage=tmp_path)
@@ -188,7 +188,7 @@ def test_a_very_large_write_succeeds(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_full_log_is_trimmed_without_a_further_entry(name: str, tmp_path: Path) -> None:
+def test_a_full_log_is_trimmed_without_another_entry(name: str, tmp_path: Path) -> None:
     values = launch(name, storage=tmp_path, limits=Limits(log_bytes=1 << 20)).map("values")
     for _ in range(3):
         values.put("large", "x" * (1 << 20), timeout_s=SOON_S)

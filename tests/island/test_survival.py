@@ -87,7 +87,7 @@ def test_the_coordinator_is_killed(island: Island, counter: Counter) -> None:
 
 
 @pytest.mark.slow
-def test_leader_and_coordinator_are_killed_at_once(island: Island, counter: Counter) -> None:
+def test_leader_and_coordinator_are_killed_simultaneously(island: Island, counter: Counter) -> None:
     with Load(counter).under_way() as load:
         status = await_status(island, is_whole)
         kill(status.coordinator_pid)

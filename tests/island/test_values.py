@@ -46,7 +46,7 @@ def types(value: Any) -> Iterator[type]:
             yield from types(each)
 
 
-def test_numbers_and_texts_of_other_types_are_sent_as_pythons_own(island: Island) -> None:
+def test_numbers_and_strings_of_other_types_are_sent_as_pythons_own(island: Island) -> None:
     with island.log(timeout_s=np.float64(SOON_S), ahead_bytes=np.int64(1 << 20)) as log:
         sold = island.counter(Name.ROPE)
         assert sold.increment(np.array([1, 2]).sum(), timeout_s=SOON_S) == 3

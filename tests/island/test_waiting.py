@@ -85,7 +85,7 @@ def test_a_call_that_times_out_leaves_the_line(island: Island, name: str) -> Non
         lock.acquire(lease_ms=0)
 
 
-def test_the_end_of_a_with_raises_if_the_lock_was_lost(island: Island, name: str) -> None:
+def test_leaving_a_with_block_raises_if_the_lock_was_lost(island: Island, name: str) -> None:
     lock = island.lock(name)
     with pytest.raises(NotHeld), lock.held() as token:
         assert lock.revoke(token)
@@ -134,7 +134,7 @@ def test_coroutines_wait_and_are_cancelled(island: Island, name: str) -> None:
     until(lambda: lock.holder() is None)
 
 
-def test_a_call_that_is_cancelled_before_its_answer_holds_nothing(
+def test_a_call_that_is_cancelled_before_its_response_holds_nothing(
     island: Island, name: str
 ) -> None:
     lock = island.lock(name)

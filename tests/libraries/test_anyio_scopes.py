@@ -32,7 +32,7 @@ METHOD = """
 """
 
 
-def test_a_task_that_goes_on_waiting_fails_its_run_early(start, monkeypatch):
+def test_a_task_that_keeps_waiting_fails_its_run_early(start, monkeypatch):
     monkeypatch.setattr("paxos_ray.durable.workflows.loop.MAX_CALLBACKS", 100_000)
     with pytest.raises(paxos_ray.NestedCall, match=r"anyio.CancelScope\(shield=True\)"):
         start(METHOD, False).result(SOON_S)

@@ -297,7 +297,7 @@ def test_new_code_that_skips_a_value_pauses_the_run(deploy, value):
         ("torch.rand(9)", "torch.rand(9) + 0"),
     ],
 )
-def test_a_run_goes_on_with_an_equal_or_a_random_value(deploy, old, new):
+def test_a_run_continues_with_an_equal_or_a_random_value(deploy, old, new):
     assert replayed(deploy, STEPS.format(0, old), STEPS.format(0, new)).result(SOON_S) == "done"
 
 

@@ -100,7 +100,7 @@ def test_the_check_warns_of_a_renamed_column(open_shop, caplog):
     assert "`Invoice` has `old`, which is not a column, and is missing `new`" in caplog.text
 
 
-def test_rows_of_django_go_on_with_the_values_of_the_database(tmp_path):
+def test_django_rows_continue_with_the_values_of_the_database(tmp_path):
     pytest.importorskip("django")
     command = sys.executable, "-m", "tests.libraries.django_rows_program", tmp_path
     results = json.loads(subprocess.check_output(command, timeout=300))

@@ -55,7 +55,7 @@ def test_ray_train_works_in_a_detached_step(jobs, tmp_path):
     assert jobs["train"].run("train", tmp_path, timeout_s=LIMIT_S) == ["layer.weight", "layer.bias"]
 
 
-def test_the_advice_helps_a_ray_task_that_a_step_begins(island):
+def test_the_advice_helps_a_ray_task_that_a_step_starts(island):
     """As for a loop of Ray Train, Ray is sent a copy of the deployed code."""
     deployed_function = work.save_and_load
 

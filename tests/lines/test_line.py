@@ -188,7 +188,7 @@ def test_many_strangers_do_not_keep_others_out(monkeypatch: pytest.MonkeyPatch) 
     served(scenario)
 
 
-def test_there_is_a_limit_of_lines(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_lines_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(servers, "MAX_LINES", 2)
 
     async def scenario(process: Process, address: LineAddress) -> None:

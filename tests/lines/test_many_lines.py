@@ -9,7 +9,7 @@ from paxos_ray.wire.reports import LineAddress
 from tests.lines.served_process import SOON_S, Process, called, served
 
 
-def test_1100_lines_work_under_the_default_limit_of_linux() -> None:
+def test_1100_lines_work_under_the_default_linux_limit() -> None:
     async def scenario(process: Process, address: LineAddress) -> None:
         lines = [await connect(address, SOON_S) for _ in range(1_100)]
         for line in lines:

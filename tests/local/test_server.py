@@ -7,7 +7,7 @@ from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.local.server import CompletedCall, LocalCall, settle
 
 
-def test_a_call_without_an_answer_goes_on_after_its_wait():
+def test_a_call_without_a_response_continues_after_its_wait():
     call = LocalCall(Future())
     with pytest.raises(NoAnswer):
         call.wait(0)
@@ -15,6 +15,6 @@ def test_a_call_without_an_answer_goes_on_after_its_wait():
     assert call.wait(0) == "late"
 
 
-def test_a_timeout_of_the_method_is_not_taken_for_a_missing_answer():
+def test_a_method_timeout_is_not_mistaken_for_a_missing_response():
     with pytest.raises(TimedOut, match="its own"):
         CompletedCall(None, TimedOut("its own")).wait(0)

@@ -38,7 +38,7 @@ def test_a_call_that_publishes_too_many_events_publishes_only_missed() -> None:
     assert published(events) == [(0, 0), (0, 1), (0, 2), (1, MISSED), (2, MISSED), (3, 0)]
 
 
-def test_the_calls_of_an_entry_have_a_common_limit_of_events() -> None:
+def test_the_calls_of_an_entry_share_one_event_limit() -> None:
     events: list[Event] = []
     for index in range(5):
         present = context(events, index)

@@ -88,7 +88,7 @@ def government(*ids: str) -> Government:
     )
 
 
-def test_before_the_level_is_raised_the_state_is_that_of_the_first_release() -> None:
+def test_before_the_level_is_raised_the_state_matches_the_first_release() -> None:
     story = Story()
     assert story.replica.level == FIRST
     assert story.replica.digest() == OLD_DIGEST
@@ -123,7 +123,7 @@ def test_a_snapshot_of_the_first_release_has_the_first_level() -> None:
 
 
 @pytest.mark.parametrize("level", [LEVEL + 1, 0, "2", None])
-def test_a_snapshot_of_an_unknown_level_is_refused(level: Any) -> None:
+def test_a_snapshot_of_an_unknown_level_is_rejected(level: Any) -> None:
     snapshot: Any = Story("a").replica.snapshot()
     with pytest.raises(InvalidSnapshot):
         Replica().restore({**snapshot, "version": 4, "level": level})
@@ -134,7 +134,7 @@ def test_a_replica_that_does_not_know_the_level_stops() -> None:
         Story("a").next(encode_raise(LEVEL + 1, ["a"]))
 
 
-def test_a_session_is_closed_at_once_and_its_locks_are_released() -> None:
+def test_a_session_is_closed_immediately_and_its_locks_are_released() -> None:
     story = Story("a")
     other = story.next(encode_open(1_000)).position
 
@@ -181,7 +181,7 @@ class OfAMap(Story):
         assert all(reply.status is OK for reply in applied.replies)
 
 
-def test_digests_of_a_map_are_those_of_the_release_that_added_the_level() -> None:
+def test_map_digests_match_the_release_that_added_the_level() -> None:
     replica = OfAMap(2).replica
     assert replica.query("m", "count") > 1_000
     assert replica.digests() == run_steps(replica.digesting()) == DIGESTS_AT_2
@@ -221,6 +221,6 @@ def test_each_feature_has_a_known_level_that_is_a_plain_integer() -> None:
 
 
 @pytest.mark.slow
-def test_the_oldest_level_that_is_served_is_that_of_the_last_release_but_one() -> None:
+def test_the_oldest_served_level_belongs_to_the_second_to_last_release() -> None:
     level = evaluate(OLDEST_SERVED_RELEASE, "from paxos_ray.machines import LEVEL", "LEVEL")
     assert level == OLDEST_SERVED

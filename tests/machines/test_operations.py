@@ -91,7 +91,9 @@ def test_an_operation_is_a_name_a_method_and_arguments(ops: list) -> None:
         decode(pickle.dumps(("batch", 3, 4, 1, 0, ops)))
 
 
-def test_a_lack_of_memory_does_not_make_a_body_malformed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_out_of_memory_does_not_make_a_body_malformed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def load(self: object) -> object:
         raise MemoryError
 
@@ -169,7 +171,7 @@ class _Evil:
         pickle.dumps(SESSION),
     ],
 )
-def test_a_malformed_body_is_refused_and_runs_nothing(body: object) -> None:
+def test_a_malformed_body_is_rejected_and_runs_nothing(body: object) -> None:
     with pytest.raises(Malformed):
         decode(body)
 

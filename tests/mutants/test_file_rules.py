@@ -35,7 +35,7 @@ BUGS = {
     ),
     "a citizen goes on after a failed write": (
         (Disk, "_guarded", "self._on_failure(error)", "pass"),
-        "storage/test_disk::test_a_failed_write_ends_the_citizen_without_a_reply",
+        "storage/test_disk::test_a_failed_write_stops_the_citizen_without_a_reply",
     ),
     "a file that was copied back has a vote": (
         (inventory, "_is_old_copy", "file.reach < top", "False"),
@@ -60,7 +60,7 @@ BUGS = {
     ),
     "a recovery counts before its state is stored": (
         (inventory, "describe_file", "_lacks_inherited_state(head)", "False"),
-        "storage/test_inventory::test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over",
+        "storage/test_inventory::test_a_recovery_that_stopped_before_storing_the_state_is_skipped",
     ),
     "a restore takes over an archive that has a log": (
         (access, "are_unfinished", "file.kind != LOG", "True"),

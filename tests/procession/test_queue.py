@@ -226,7 +226,7 @@ def test_an_alarm_rings_each_time_its_threshold_is_reached() -> None:
     assert rung == [(8, 10), (9, 10)]
 
 
-def test_an_alarm_rings_again_after_several_consumers_have_made_room() -> None:
+def test_an_alarm_rings_again_after_several_consumers_have_freed_space() -> None:
     queue: Procession[int] = Procession(limit=7)
     one, other = queue.shifter(), queue.shifter()
     rung: list[int] = []
@@ -301,7 +301,7 @@ class RecordingListener:
         self.calls.append(f"-{node.value}")
 
 
-def test_without_consumers_a_node_is_shifted_at_once() -> None:
+def test_without_consumers_a_node_is_shifted_immediately() -> None:
     queue: Procession[str] = Procession()
     listener = RecordingListener()
     queue.listen(listener)
@@ -442,7 +442,7 @@ def test_the_rest_of_a_walk() -> None:
 
 
 @pytest.mark.parametrize("wrong", [1.5, "x", None, True, -1, 6])
-def test_a_skip_that_is_refused_leaves_the_consumer_as_it_is(wrong: Any) -> None:
+def test_a_skip_that_is_rejected_leaves_the_consumer_as_it_is(wrong: Any) -> None:
     queue: Procession[int] = Procession()
     consumer = queue.shifter()
     queue.extend(range(5))
@@ -451,7 +451,7 @@ def test_a_skip_that_is_refused_leaves_the_consumer_as_it_is(wrong: Any) -> None
     assert (consumer.shift(), consumer.sequence, consumer.lag) == (0, 1, 4)
 
 
-def test_arguments_of_wrong_types_are_refused() -> None:
+def test_arguments_of_wrong_types_are_rejected() -> None:
     queue: Procession[str] = Procession()
     consumer = queue.shifter()
     queue.extend("abc")

@@ -78,7 +78,7 @@ def test_floats_do_not_pile_up() -> None:
     assert heft.current == 0
 
 
-def test_a_value_that_cannot_be_weighed_is_refused() -> None:
+def test_a_value_that_cannot_be_weighed_is_rejected() -> None:
     queue: Procession[float] = Procession()
     shifter = queue.shifter()
     heft: Heft[float] = Heft(queue, lambda value: value, 10)
@@ -199,7 +199,7 @@ def test_a_cancelled_producer_adds_nothing_and_lets_others_pass() -> None:
     asyncio.run(main())
 
 
-def test_the_end_refuses_waiting_producers() -> None:
+def test_the_end_rejects_waiting_producers() -> None:
     async def main() -> None:
         throttle: Throttle[str] = Throttle(len, 1)
         outlet = throttle.shifter()
@@ -232,7 +232,7 @@ def test_values_are_kept_while_there_is_no_consumer() -> None:
     assert list(throttle.shifter()) == []
 
 
-def test_room_is_made_by_the_last_of_several_consumers() -> None:
+def test_space_is_freed_by_the_last_of_several_consumers() -> None:
     throttle: Throttle[str] = Throttle(len, 1)
     one = throttle.shifter()
     other = one.shifter()
@@ -245,7 +245,7 @@ def test_room_is_made_by_the_last_of_several_consumers() -> None:
     assert list(one) == ["b"]
 
 
-def test_a_value_without_a_weight_is_refused_at_once() -> None:
+def test_a_value_without_a_weight_is_rejected_immediately() -> None:
     throttle: Throttle[int] = Throttle(lambda value: value, 1)
     with pytest.raises(InvalidSetting):
         throttle.enqueue(-1)

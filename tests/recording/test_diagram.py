@@ -22,7 +22,7 @@ def test_clocks_are_aligned_although_equal_heartbeats_were_lost(tmp_path: Path) 
     assert lost and lost == [message for message in drawing.messages if message.answered is None]
 
 
-def test_a_slow_answer_does_not_move_a_clock(tmp_path: Path) -> None:
+def test_a_slow_response_does_not_move_a_clock(tmp_path: Path) -> None:
     slow = "found a; join b ahead=5000; embark a b; deliver a~0 b; wait 900; answer a~0; carry a~0"
     assert [track.begins for track in diagram(records(record(tmp_path, slow))).tracks] == [0, 0]
 
@@ -51,7 +51,7 @@ def test_a_record_that_is_cut_off_is_shown_up_to_there(tmp_path: Path) -> None:
         diagram([damaged])
 
 
-def test_a_line_that_no_recorder_writes_is_refused(tmp_path: Path) -> None:
+def test_a_line_that_no_recorder_writes_is_rejected(tmp_path: Path) -> None:
     path = record(tmp_path, "found a") / "a.jsonl"
     resealed(path, lambda lines: [lines[0], b'{"call":"receive"'])
     with pytest.raises(Damaged, match="line 2: no recorder writes"):

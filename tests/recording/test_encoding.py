@@ -265,7 +265,7 @@ def test_shared_and_equal_objects_are_encoded_alike() -> None:
     assert encoder.value([shared, shared]) == encoder.value([shared, copy])
 
 
-def test_cached_texts_are_not_confused() -> None:
+def test_cached_strings_are_not_confused() -> None:
     """The id of an object may be used again when the object is gone."""
     encoder = Encoder()
     for number in range(2_000):
@@ -317,6 +317,6 @@ FORGED = (
 
 
 @pytest.mark.parametrize("read", FORGED, ids=repr)
-def test_forged_values_are_refused(read: object) -> None:
+def test_forged_values_are_rejected(read: object) -> None:
     with pytest.raises(decoding.MALFORMED):
         decoding.value(read)

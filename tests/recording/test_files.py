@@ -129,7 +129,7 @@ def test_a_recovery_from_another_cluster_replays(tmp_path: Path) -> None:
     assert (refound["call"], refound["after"]) == ("refound", {"promise": [7, 5]})
 
 
-def test_an_argument_that_cannot_be_recorded_is_refused_and_changes_nothing() -> None:
+def test_an_argument_that_cannot_be_recorded_is_rejected_and_changes_nothing() -> None:
     lines = Lines()
     a = lines.legislator
     with pytest.raises(Unrecordable, match="bootstrap"):
@@ -144,7 +144,7 @@ def test_an_argument_that_cannot_be_recorded_is_refused_and_changes_nothing() ->
     assert a.enqueue(2, "r", [1, 2]).accepted
 
 
-def test_a_faulty_peer_is_answered_as_without_a_recorder(tmp_path: Path) -> None:
+def test_a_faulty_peer_gets_the_same_response_as_without_a_recorder(tmp_path: Path) -> None:
     with Recording(tmp_path) as recording:
         a = recording("a")
         a.bootstrap(1, "r", {})
@@ -182,7 +182,7 @@ def test_a_citizen_may_have_any_id(tmp_path: Path) -> None:
         assert replay(tmp_path / f"{name}.jsonl").difference is None
 
 
-def test_a_record_is_replayed_by_the_text_of_its_path(record: Path) -> None:
+def test_a_record_is_replayed_from_a_string_path(record: Path) -> None:
     assert replay(str(record)) == replay(record)
     assert records(str(record.parent)) == [record]
 
@@ -319,12 +319,12 @@ def test_a_torn_header_is_no_record_yet(record: Path, recorded: bytes, length: i
     [b"\n", b"{}\n", b"[1]\n", b"a letter", b"\x80\x05\x95", b'{"format":"other","version":1}\n',
      b"null\n", b'{"format":"paxos_ray record"}\n', b"[" * 5_000 + b"\n"],
 )  # fmt: skip
-def test_a_foreign_file_is_refused(record: Path, content: bytes) -> None:
+def test_a_foreign_file_is_rejected(record: Path, content: bytes) -> None:
     record.write_bytes(content)
     assert refused(record, NotARecord).line == 1
 
 
-def test_another_version_is_refused(record: Path) -> None:
+def test_another_version_is_rejected(record: Path) -> None:
     resealed(record, lambda lines: [lines[0].replace(b'"version":1', b'"version":2'), *lines[1:]])
     error = refused(record, OtherVersion)
     assert error.line == 1
@@ -332,7 +332,7 @@ def test_another_version_is_refused(record: Path) -> None:
 
 
 @pytest.mark.parametrize("version", [b"true", b"1.0", b'"1"'])
-def test_a_version_that_is_no_integer_is_refused(record: Path, version: bytes) -> None:
+def test_a_version_that_is_not_an_integer_is_rejected(record: Path, version: bytes) -> None:
     field = b'"version":' + version
     resealed(record, lambda lines: [lines[0].replace(b'"version":1', field), *lines[1:]])
     assert refused(record, OtherVersion).line == 1
@@ -370,7 +370,7 @@ FORGERIES = (
 
 
 @pytest.mark.parametrize("forged", FORGERIES, ids=lambda forged: forged[:40])
-def test_a_forged_input_is_refused(record: Path, forged: bytes) -> None:
+def test_a_forged_input_is_rejected(record: Path, forged: bytes) -> None:
     resealed(record, lambda lines: [*lines[:6], forged, *lines[7:]])
     assert refused(record, Damaged).line == 7
 
@@ -378,7 +378,7 @@ def test_a_forged_input_is_refused(record: Path, forged: bytes) -> None:
 @pytest.mark.parametrize(
     "options", [b'{"ping":0}', b'{"to":1}', b'{"no_such":1}', b"[]", b'{"ping":{"Write":{}}}']
 )
-def test_forged_options_are_refused(record: Path, options: bytes) -> None:
+def test_forged_options_are_rejected(record: Path, options: bytes) -> None:
     header = b'{"format":"paxos_ray record","version":1,"id":"a","options":' + options
     resealed(record, lambda lines: [header, *lines[1:]])
     assert refused(record, Damaged).line == 1

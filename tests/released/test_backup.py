@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 PIDS = "sorted(each.pid for each in island.status().citizens)"
 
 
-def test_a_backup_has_the_large_values_and_ends_no_citizen(tmp_path: Path) -> None:
+def test_a_backup_has_the_large_values_and_stops_no_citizen(tmp_path: Path) -> None:
     with old_and_new(Packages(tmp_path, OLDEST_SERVED_RELEASE)) as (old, new):
         old.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
         old.ask("island.large_map('models').put('v1', 'weights')")

@@ -19,7 +19,7 @@ from tests.support.soon import until
 @pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("stored", sorted(HERE.glob("*/carts")), ids=lambda path: path.parent.name)
-def test_the_actors_go_on(stored: Path, name: str, tmp_path: Path) -> None:
+def test_the_actors_continue(stored: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(stored, tmp_path / name)
     island = paxos_ray.launch(name, 1, storage=tmp_path)
     carts = island.actors("carts")

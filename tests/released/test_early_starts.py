@@ -29,7 +29,7 @@ def test_the_event_about_a_new_actor_and_the_hints_keep_their_forms(group, monke
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
-def test_a_commit_with_an_early_activation_and_its_answer_keep_their_forms(group, is_stopped):
+def test_a_commit_with_an_early_activation_and_its_response_keep_their_forms(group, is_stopped):
     run = group.start("a")
     group.change("stop_admission", "", is_stopped)
     _, epoch = group.fetch("epoch", SLOT)

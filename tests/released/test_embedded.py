@@ -43,7 +43,7 @@ def embedded(storage: Path, **options: Any) -> Iterator[paxos_ray.Island]:
 @pytest.mark.parametrize("stored", STORED, ids=lambda path: f"{path.name}-{path.parts[-3]}")
 @pytest.mark.filterwarnings("ignore:island 'shop' had the archive")
 @pytest.mark.may_log("large (value is|values are) lost")
-def test_the_shop_goes_on(stored: Path, tmp_path: Path) -> None:
+def test_the_shop_continues(stored: Path, tmp_path: Path) -> None:
     has_values = (stored.parts[-3], stored.name) != ("0.3.0", "archive")
     source = {"backup": stored / "shop.backup", "archive": stored}.get(stored.name)
     if source is None:
@@ -71,7 +71,7 @@ def test_each_format_is_restored(source: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("format", range(1, FORMAT + 1))
-def test_a_restored_island_goes_on_instead_of_being_restored(format: int, tmp_path: Path) -> None:
+def test_a_restored_island_continues_instead_of_being_restored(format: int, tmp_path: Path) -> None:
     """`embedded.py` wrote these files."""
     shutil.copytree(HERE / f"embedded-{format}", tmp_path, dirs_exist_ok=True)
     with embedded(tmp_path, from_backup=tmp_path / "shop.backup") as island:

@@ -37,7 +37,7 @@ for number, source in enumerate(sys.argv[2:]):
 """
 
 
-def test_an_older_citizen_refuses_an_encrypted_archive(tmp_path):
+def test_an_older_citizen_rejects_an_encrypted_archive(tmp_path):
     archive = shutil.copytree(ARCHIVES / "encrypted", tmp_path / "archive")
     ran = run_in_0_15(OPEN_AS_CITIZEN, archive, folders(str(archive))[0].republic)
     assert "StorageError" in ran.stderr and "needs-paxos-ray-0.16" in ran.stderr

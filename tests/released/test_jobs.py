@@ -61,7 +61,7 @@ def test_steps_have_the_ids_that_they_had(
 @pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("stored", STORED, ids=lambda path: path.parent.name)
-def test_the_runs_go_on_and_repeat_nothing(stored: Path, name: str, tmp_path: Path) -> None:
+def test_the_runs_continue_and_repeat_nothing(stored: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(stored, tmp_path / name)
     island = paxos_ray.launch(name, 1, storage=tmp_path)
     island.counter("restarts").increment()

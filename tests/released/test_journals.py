@@ -83,7 +83,7 @@ def test_runs_of_version_4_have_the_functions_that_they_had(monkeypatch, old, ne
         assert run.result(SOON_S) == ["mail to ann", "SMS to ann", "mail to ann"]
 
 
-def test_an_undo_of_version_3_goes_on_waiting_for_its_child():
+def test_an_undo_of_version_3_keeps_waiting_for_its_child():
     with testing.island(replay=False) as island:
         trips = adopt(island, "trips", pickle.loads(contents.TRIPS.read_bytes()))
         run = trips.run("a", "first")
@@ -94,7 +94,7 @@ def test_an_undo_of_version_3_goes_on_waiting_for_its_child():
 
 
 @pytest.mark.parametrize("file", trainings.FILES, ids=lambda file: file.parent.name)
-def test_steps_go_on_from_their_checkpoints_and_outcomes(file):
+def test_steps_resume_from_their_checkpoints_and_outcomes(file):
     stored = pickle.loads(file.read_bytes())
     with testing.island() as island:
         group = adopt(island, "trainings", stored)
@@ -116,7 +116,7 @@ def test_output_and_checkpoints_say_which_values_still_count():
         ]
 
 
-def test_runs_go_on_with_their_limits_labels_children_and_schedules():
+def test_runs_continue_with_their_limits_labels_children_and_schedules():
     with testing.island() as island:
         group = adopt(island, "batches", pickle.loads(batches.FILE.read_bytes()))
         parent, child = group.run("parent", "p"), group.run("child", "c")

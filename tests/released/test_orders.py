@@ -147,7 +147,7 @@ def test_a_bulk_retry_leaves_a_child_whose_error_was_caught(shop: Shop) -> None:
     assert shop.new.ask(f"{run('card')}.status().state") == "failed"
 
 
-def test_a_parent_goes_on_after_the_error_of_its_child(shop: Shop) -> None:
+def test_a_parent_continues_after_the_error_of_its_child(shop: Shop) -> None:
     assert shop.new.ask(f"{run('card')}.parent() == {run('parent')}")
     shop.new.ask(f"{run('parent')}.signal('approved')")
     await_state(shop.new, "parent", "completed")

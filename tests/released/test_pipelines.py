@@ -36,7 +36,7 @@ PAYMENTS = 5  # one for each run of `train`, and one for the child
 @pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("stored", sorted(HERE.glob("*/pipelines")), ids=lambda p: p.parent.name)
-def test_stored_runs_go_on(stored: Path, name: str, tmp_path: Path) -> None:
+def test_stored_runs_continue(stored: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(stored, tmp_path / name)
     island = paxos_ray.launch(name, 1, storage=tmp_path)
     group = island.actors("pipelines")
@@ -60,7 +60,7 @@ def test_stored_runs_go_on(stored: Path, name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("version", SERVED, ids=["oldest", "newest"])
-def test_runs_go_on_through_a_live_upgrade(version: str, tmp_path: Path) -> None:
+def test_runs_continue_through_a_live_upgrade(version: str, tmp_path: Path) -> None:
     packages = Packages(tmp_path, version)
     program = HERE / version / "classes" / "pipelines.py"
     with old_and_new(packages) as (old, new):

@@ -53,7 +53,7 @@ with testing.island() as island:
 """
 
 
-def test_stored_requests_are_answered():
+def test_stored_requests_get_responses():
     with testing.island() as island:
         run = groups.adopt(island, "desks", pickle.loads(FILE.read_bytes())).run("a", "r")
         run.signal("go")
@@ -65,7 +65,7 @@ def test_stored_requests_are_answered():
         assert [event.value for event in answers] == ["first", "ValueError: second", 3, 4]
 
 
-def test_a_stored_refusal_is_asked_again_and_a_stored_undo_waits_for_its_reply(monkeypatch):
+def test_a_stored_rejection_is_requested_again_and_a_stored_undo_waits_for_its_reply(monkeypatch):
     request_key = Mock(wraps=asking.request_key)
     monkeypatch.setattr(asking, "request_key", request_key)
     with testing.island() as island:

@@ -20,7 +20,7 @@ def test_a_stored_deployment_names_its_variables():
     assert required_variables_of(stored()) == ["TILL_KEY", "TILL_MODE"]
 
 
-def test_they_end_when_an_earlier_release_gives_the_hosts_another_environment():
+def test_they_are_dropped_when_an_earlier_release_gives_the_hosts_another_environment():
     for record in (None, ("0123abcd", [], [])):
         assert required_variables_of({**stored(), "environment": record}) == []
 

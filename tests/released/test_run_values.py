@@ -43,7 +43,7 @@ def test_a_delivered_error_and_a_shared_value_still_count():
         assert keys.count() == 0
 
 
-def test_a_run_with_large_values_goes_on():
+def test_a_run_with_large_values_continues():
     with testing.island() as island:
         jobs, keys = adopt_with_values(island, "jobs", lzma.decompress(FILE.read_bytes()))
         run = jobs.run("a", "open")

@@ -34,7 +34,7 @@ pytestmark = [
 @pytest.mark.slow
 @pytest.mark.parametrize("stored", STORED, ids=lambda path: f"{path.name}-{path.parts[-3]}")
 @pytest.mark.may_log("large (value is|values are) lost")
-def test_the_island_goes_on(stored: Path, name: str, tmp_path: Path) -> None:
+def test_the_island_continues(stored: Path, name: str, tmp_path: Path) -> None:
     release, form = stored.parents[1], stored.name
     has_values = (release.name, form) != ("0.3.0", "archive")  # that release archived only keys
     if form in ("crashed", "stopped"):

@@ -47,7 +47,7 @@ def test_a_generic_model_and_an_unknown_error_keep_their_bases(boutique):
     assert isinstance(error, boutique.Declined)
 
 
-def test_code_without_text_opens_only_under_its_python(boutique):
+def test_code_without_source_opens_only_under_its_python(boutique):
     packed = (FOLDER / "generated").read_bytes()
     if sys.version_info[:2] == (3, 11):
         assert unpack(packed).number == 1

@@ -50,7 +50,7 @@ def test_each_row_is_read_as_it_was_written(source: Path, tmp_path: Path) -> Non
     assert in_memory.digest() == expected, "this digest does not use the hashes in the file"
 
 
-def test_a_scan_goes_on_from_its_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_resumes_from_its_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.machines.stored.file_rows.PAGE", 2)
     replica, _ = OPENERS["stored"](FOLDERS[0] / "stored", tmp_path)
     file = replica.stored._file
@@ -85,7 +85,7 @@ def test_each_run_is_found_by_its_indexes(source: Path, tmp_path: Path) -> None:
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.filterwarnings("ignore::paxos_ray.TimersPending")
 @each_source
-def test_the_actors_and_runs_go_on(source: Path, name: str, tmp_path: Path) -> None:
+def test_the_actors_and_runs_continue(source: Path, name: str, tmp_path: Path) -> None:
     if source.name == "stored":
         shutil.copytree(source, tmp_path / name)
         island = paxos_ray.launch(name, 1, storage=tmp_path)

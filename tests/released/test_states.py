@@ -18,12 +18,12 @@ STATES = {
 }
 
 
-def test_there_is_a_file_of_the_present_level() -> None:
+def test_there_is_a_file_for_the_current_level() -> None:
     assert FILES[-1].name == f"state-{LEVEL}.json", "run python -m tests.released.states"
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_a_state_is_read_and_goes_on(state: str) -> None:
+def test_a_state_is_read_and_continues(state: str) -> None:
     stored = STATES[state]
     replica = read(stored)
     assert replica.digest() == stored["digest"]

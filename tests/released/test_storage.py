@@ -33,7 +33,7 @@ def test_there_are_files_of_every_format() -> None:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: "-".join(path.parts[-3:]))
-def test_a_citizen_goes_on_with_all_that_was_stored(path: Path, tmp_path: Path) -> None:
+def test_a_citizen_continues_with_all_that_was_stored(path: Path, tmp_path: Path) -> None:
     island = path.parent.name
     for each in path.parent.glob(f"{path.name}*"):
         shutil.copy(each, tmp_path)
@@ -125,7 +125,7 @@ def test_an_archive_is_read_whole(path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
-def test_an_island_with_a_users_class_goes_on(folder: Path, name: str, tmp_path: Path) -> None:
+def test_an_island_with_a_users_class_continues(folder: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(folder / "bank", tmp_path / name)
     island = paxos_ray.launch(name, 1, storage=tmp_path)
     assert island.get("inventory").left("rope") == 2  # type: ignore[attr-defined]

@@ -71,7 +71,7 @@ def assert_refused(client: Program, expression: str, text: str = REFUSAL) -> Non
     assert refused.value.types[0] == "UpgradeNeeded", expression
 
 
-def test_it_is_refused_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) -> None:
+def test_it_is_rejected_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) -> None:
     packages = Packages(tmp_path, TOO_OLD)
     storage, backup = tmp_path / "storage", str(tmp_path / "backup")
     with old_and_new(packages) as (old, new):

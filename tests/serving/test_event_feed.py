@@ -61,7 +61,7 @@ def feed() -> EventFeed:
     return feed
 
 
-def test_existing_events_are_returned_at_once(feed: EventFeed) -> None:
+def test_existing_events_are_returned_immediately(feed: EventFeed) -> None:
     put(feed, 1, value=1)
     put(feed, 2, "b", value=2)
     found = feed.wait("me", [want(0), want(0, "b"), want(1)], SOON_S)
@@ -109,7 +109,7 @@ def test_a_request_for_events_after_a_future_position_waits(feed: EventFeed) -> 
     assert waiting.values() == [[3]]
 
 
-def test_events_that_are_gone_are_reported_at_once(feed: EventFeed) -> None:
+def test_events_that_are_gone_are_reported_immediately(feed: EventFeed) -> None:
     feed.restart(Position(1, 5))
     assert feed.wait("me", [want(5), want(4)], SOON_S)[1].verdict == GONE
     waiting = Waiting(feed, "me", want(5))
@@ -154,7 +154,7 @@ def test_a_second_call_of_a_client_ends_its_first(feed: EventFeed) -> None:
     assert feed._subscriptions == feed._waiters == {}
 
 
-def test_answers_are_limited_in_size_and_other_requests_keep_their_position(
+def test_responses_are_limited_in_size_and_other_requests_keep_their_position(
     feed: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_feed, "MAX_ANSWER_BYTES", 1)
@@ -167,7 +167,7 @@ def test_answers_are_limited_in_size_and_other_requests_keep_their_position(
     ]
 
 
-def test_while_many_calls_wait_further_ones_return_soon(
+def test_while_many_calls_wait_additional_ones_return_soon(
     feed: EventFeed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(event_feed, "CROWD_THRESHOLD", 2)

@@ -46,7 +46,7 @@ def answers(log: AppliedLog) -> list[object]:
 
 
 @pytest.mark.parametrize(("before", "after"), [(10**7, 10**7), (9_000, 9_000), (10**7, 9_000)])
-def test_readers_get_the_same_answers_within_the_present_limits(before: int, after: int) -> None:
+def test_readers_get_the_same_responses_within_the_current_limits(before: int, after: int) -> None:
     earlier, later = range(1, LAST + 1), range(LAST + 1, LAST + 3)
     old, new = advance(begun(before, 0), earlier), begun(after, LAST)
     parts = copy_history(old)

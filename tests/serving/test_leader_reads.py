@@ -64,7 +64,7 @@ def _small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_queries, "PIECE", 4)
 
 
-def test_short_reads_are_answered_at_once() -> None:
+def test_short_reads_are_served_immediately() -> None:
     leader = Leader()
     assert values(leader.read(COUNT, ("m", "map.get", ("key 3",)))) == [10, 3]
 
@@ -84,7 +84,7 @@ def test_long_reads_return_the_state_at_the_time_of_the_call() -> None:
     assert (result.number, unseal(result.value).position) == (7, Position(1, asked_of))
 
 
-def test_an_answer_that_is_too_large_is_refused_and_others_are_sent() -> None:
+def test_a_response_that_is_too_large_is_rejected_and_others_are_sent() -> None:
     leader = Leader(most=50)
     assert leader.read(ALL).status == messages.WAITS
     with pytest.raises(TooLarge, match="more than 50 bytes"):
@@ -112,7 +112,9 @@ def test_a_long_value_is_encoded_in_the_background(monkeypatch: pytest.MonkeyPat
     assert values(leader.later()) == [["x"] * 100], "a single value is never too large"
 
 
-def test_a_citizen_that_has_lost_its_state_answers_retry(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_citizen_that_has_lost_its_state_responds_with_retry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(answers, "TIME_SLICE_S", -1.0)
     leader = Leader()
     with leader.lock:
@@ -122,7 +124,7 @@ def test_a_citizen_that_has_lost_its_state_answers_retry(monkeypatch: pytest.Mon
 
 
 @pytest.mark.may_log("a read could not be answered: TypeError")
-def test_an_invalid_read_is_refused_and_later_ones_are_answered(
+def test_an_invalid_read_is_rejected_and_later_ones_are_served(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     leader = Leader()

@@ -60,7 +60,7 @@ def values(answer: QueryAnswer) -> list[Any]:
     return [reply.value for reply in decode_replies(answer.replies)]
 
 
-def test_an_answer_contains_the_applied_position() -> None:
+def test_a_response_contains_the_applied_position() -> None:
     citizen = Place()
     citizen.increment()
     top = citizen.increment()
@@ -75,7 +75,7 @@ def test_a_citizen_that_is_behind_returns_its_position_after_the_wait() -> None:
     assert citizen.look(since=ahead, wait_s=0.01) == QueryAnswer(top, None, None)
 
 
-def test_a_waiting_query_is_answered_when_the_entry_is_applied() -> None:
+def test_a_waiting_query_completes_when_the_entry_is_applied() -> None:
     citizen = Place()
     top = citizen.increment()
     ahead = Position(1, top.entry + 2)
@@ -113,7 +113,9 @@ def test_without_a_state_only_the_roster_is_returned() -> None:
     assert citizen.look(known=2) == QueryAnswer(None, None, ReplicaRoster(3, ("a", "b", "c")))
 
 
-def test_a_batch_that_takes_too_long_is_answered_in_part(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_that_takes_too_long_gets_a_partial_response(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(leader_reads, "TIME_SLICE_S", -1.0)
     citizen = Place()
     citizen.increment()

@@ -64,7 +64,7 @@ def test_the_commands_of_a_schedule_repeat_it(seed: int) -> None:
         assert state_of(repeated) == state_of(citizen.legislator)
 
 
-def test_a_schedule_that_does_not_fail_is_refused() -> None:
+def test_a_schedule_that_does_not_fail_is_rejected() -> None:
     with pytest.raises(NotFailing, match="does not fail"):
         shrink(0)
 

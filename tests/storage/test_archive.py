@@ -43,7 +43,7 @@ def test_any_moment_can_be_brought_back(tmp_path: Path) -> None:
     assert span.since < times[0] and times[1] < span.until <= times[2]
 
 
-def test_another_citizen_goes_on_where_the_archive_ends(tmp_path: Path) -> None:
+def test_another_citizen_resumes_where_the_archive_ends(tmp_path: Path) -> None:
     """The first one may still be writing: then both have the same entries."""
     url = str(tmp_path)
     first, second = begun(url), writer(url)
@@ -111,7 +111,7 @@ def test_a_gap_is_shown_and_not_bridged(tmp_path: Path) -> None:
         restored(url, Position(1, 30))
 
 
-def test_a_time_in_a_gap_is_refused(tmp_path: Path, clock: type[Clock]) -> None:
+def test_a_time_in_a_gap_is_rejected(tmp_path: Path, clock: type[Clock]) -> None:
     url = str(tmp_path)
     own = begun(url)
     own.append(entries(1, 10), "1")
@@ -292,7 +292,7 @@ def test_a_log_without_its_state_is_not_passed_over(tmp_path: Path, republic: st
     assert restored(url, Position(1, 10))[1] == entries(1, 10)
 
 
-def test_two_histories_in_one_span_are_refused(tmp_path: Path) -> None:
+def test_two_histories_in_one_span_are_rejected(tmp_path: Path) -> None:
     """Release 0.3.0 continued a span after the island had gone back to earlier files."""
     url = str(tmp_path)
     own = begun(url)

@@ -241,7 +241,7 @@ def test_idle_clients_cause_one_part_a_minute(url: str, monkeypatch: pytest.Monk
     assert archiving.restored(url) == citizen.state.applied
 
 
-def test_there_are_no_parts_beside_citizens_of_an_earlier_release(
+def test_there_are_no_parts_alongside_citizens_of_an_earlier_release(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     citizen = Driven(url, monkeypatch)

@@ -111,7 +111,7 @@ def test_a_span_is_continued_only_if_its_last_file_is_sound(url):
     assert not own.is_intact("1")
 
 
-def test_a_state_with_rows_is_of_the_moment_of_its_end(url):
+def test_a_state_with_rows_reflects_the_moment_it_was_finished(url):
     own = writer(url)
     own.open()
     own.write_state(
@@ -171,14 +171,14 @@ def test_the_oldest_voter_besides_the_leader_writes_the_archive(voters, expected
     assert archiving_citizen(government) == expected
 
 
-def test_an_archive_needs_a_place_where_files_appear_at_once(url):
+def test_an_archive_needs_a_location_where_files_appear_atomically(url):
     check_atomic_writes(url)
     check_atomic_writes("memory://archive")
     with pytest.raises(StorageError, match="must be in an object store"):
         check_atomic_writes(f"local://{url}")
 
 
-def test_other_content_under_a_valid_description_is_refused(url):
+def test_other_content_under_a_valid_description_is_rejected(url):
     begun(url)
     (file,) = files(*folders(url))
     with ZipFile(file.url) as original:

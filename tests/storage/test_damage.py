@@ -188,6 +188,6 @@ def test_each_byte_of_the_applied_entries(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_drawn_damage_gives_no_wrong_answer_or_copy() -> None:
+def test_random_damage_never_yields_a_wrong_result_or_copy() -> None:
     command = [sys.executable, "-m", "tests.storage.drawn_damage", "0", "24"]
     subprocess.run(command, cwd=RELEASED.parents[1], check=True)

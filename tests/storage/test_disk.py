@@ -68,7 +68,7 @@ def test_checkpoints_have_pauses_unless_the_log_is_long(
     assert stored.disk.is_due
 
 
-def test_a_checkpoint_without_room_is_given_up(
+def test_a_checkpoint_without_space_is_abandoned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stored = Stored(tmp_path)
@@ -91,7 +91,7 @@ def test_a_checkpoint_without_room_is_given_up(
     until(lambda: disk.is_due and not disk.full)
 
 
-def test_a_failed_write_ends_the_citizen_without_a_reply(
+def test_a_failed_write_stops_the_citizen_without_a_reply(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -117,7 +117,7 @@ def test_entries_are_in_the_kept_log_before_the_file_drops_them(tmp_path: Path) 
     assert len(stored.disk.kept_log.after(since)) == 3
 
 
-def test_the_kept_log_makes_room_for_a_checkpoint(
+def test_the_kept_log_frees_space_for_a_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stored = Stored(tmp_path, absence_bytes=1)

@@ -112,7 +112,7 @@ def test_a_checkpoint_replaces_only_the_log_from_before_it(voter):
     assert size_on_disk(own.file.path) == own.file.path.stat().st_size
 
 
-def test_an_outdated_checkpoint_leaves_its_room_to_the_log(voter):
+def test_an_outdated_checkpoint_leaves_its_space_to_the_log(voter):
     own = voter.disk
     draft = voter.draft(100_000)
     voter.run_thread(3)

@@ -102,7 +102,7 @@ def test_pieces_of_other_checkpoints_are_dropped(tmp_path: Path) -> None:
     assert [file.drop_piece(before=draft + 1) for _ in range(2)] == [True, False]
 
 
-def test_a_checkpoint_does_not_count_if_the_log_has_begun_anew(tmp_path: Path) -> None:
+def test_a_checkpoint_does_not_count_if_the_log_has_started_over(tmp_path: Path) -> None:
     """The citizen was copying its state when it fell so far behind that it lost it."""
     file = CitizenFile(tmp_path / "a.citizen", OWNER, sync=False)
     legislator, journal = Legislator("a"), Journal()

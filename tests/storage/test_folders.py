@@ -81,7 +81,7 @@ def test_a_spare_becomes_a_copy_of_its_own(tmp_path):
     assert [is_intact(VALUE.id, tmp_path / f"{id}.values" / VALUE.id) for id in "cd"] == [1, 0]
 
 
-def test_a_piece_needs_room_for_the_rest_of_its_value(tmp_path, monkeypatch):
+def test_a_piece_needs_space_for_the_rest_of_its_value(tmp_path, monkeypatch):
     values = ValueFiles(tmp_path / "a.values", False)
     rooms = iter((12, 13, 7, 8))
     monkeypatch.setattr(large_values, "usable_bytes", lambda _: next(rooms))
@@ -109,7 +109,7 @@ def test_a_writer_of_values_waits_for_another(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_long_file_of_events_is_written_anew(tmp_path, monkeypatch, restarts):
+def test_a_long_event_file_is_rewritten(tmp_path, monkeypatch, restarts):
     monkeypatch.setattr(event_file, "MAX_LINES", 3)
     citizen = tmp_path / "a.citizen"
     citizen.touch()
@@ -178,7 +178,7 @@ def test_an_error_of_the_source_is_not_blamed_on_the_disk(tmp_path):
     assert (tmp_path / "backup").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_url_is_the_same_with_a_slash_at_its_end():
+def test_a_url_is_the_same_with_a_trailing_slash():
     assert is_same("s3://a/b", "s3://a/b/") and source_of("s3://a/b/") == "s3://a/b"
     assert not any(is_same("s3://a/b", other) for other in ("s3://a/a", "s3://a/c", "s3:/a/b"))
 
@@ -220,7 +220,7 @@ def test_a_folder_that_cannot_be_listed_is_named(tmp_path):
             browse(str(tmp_path), None, running=["shop"])
 
 
-def test_a_folder_whose_name_begins_with_a_tilde_is_no_home(tmp_path, monkeypatch):
+def test_a_folder_whose_name_starts_with_a_tilde_is_not_a_home_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "~no user").mkdir()
     assert local_path("~no user/shop") == tmp_path / "~no user" / "shop"

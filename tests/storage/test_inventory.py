@@ -82,7 +82,7 @@ def test_files_on_a_shared_disk_are_spread_over_its_nodes() -> None:
     ]
 
 
-def test_a_recovery_that_ended_before_it_had_stored_the_state_is_passed_over(
+def test_a_recovery_that_stopped_before_storing_the_state_is_skipped(
     tmp_path: Path,
 ) -> None:
     heir, founder = "rome+1-heir", Legislator("founder")

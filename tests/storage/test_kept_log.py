@@ -109,7 +109,7 @@ def test_a_restart_drops_the_entries_of_another_history(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damaged", ["row", "file"])
-def test_it_begins_anew_after_damage(damaged: str, tmp_path: Path) -> None:
+def test_it_starts_over_after_damage(damaged: str, tmp_path: Path) -> None:
     kept = opened(tmp_path)
     write(kept, entries(1, 8))
     killed(kept)

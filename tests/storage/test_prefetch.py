@@ -8,7 +8,7 @@ from paxos_ray.storage.state_file import SqliteStateFile
 LARGE_BYTES = 300_000
 
 
-def test_reading_ahead_ends_at_a_large_row_and_hides_none(tmp_path):
+def test_reading_ahead_stops_at_a_large_row_and_hides_none(tmp_path):
     """A table whose rows are small on average may still have many large ones."""
     values = {key: bytes(LARGE_BYTES if key > 4 else 1) for key in range(0, 40, 2)}
     with closing(SqliteStateFile(tmp_path / "state", create=True, sync=False)) as file:

@@ -182,7 +182,7 @@ def test_outcomes_outlast_a_torn_record_and_end_with_a_checkpoint(tmp_path):
         AppliedRecord(tmp_path / "missing" / "a.citizen", synced=True)
 
 
-def test_a_file_that_lacks_an_applied_entry_is_refused_if_that_was_synced(file):
+def test_a_file_that_is_missing_an_applied_entry_is_rejected_if_that_was_synced(file):
     last, lost = entries(9, 10, government=3)
     AppliedRecord(file.path, synced=True).append(last, {})
     AppliedRecord(file.path, synced=False).append(lost, {})
@@ -250,7 +250,7 @@ def test_a_failed_read_condemns_a_state_file_only_if_a_check_fails_too(file):
     assert check_pair(file) is None
 
 
-def test_a_deleted_journal_is_put_back_and_a_replaced_one_is_refused(tmp_path):
+def test_a_deleted_journal_is_put_back_and_a_replaced_one_is_rejected(tmp_path):
     database, journal = tmp_path / "a", tmp_path / "a-wal"
     database.touch()
     (tmp_path / "a-spare").write_text("of an earlier process")

@@ -310,7 +310,7 @@ def damage(path, statement):
 
 
 @pytest.mark.parametrize("change", ["value = zeroblob(30)", "value = NULL", "sum = sum + 1"])
-def test_a_damaged_row_is_no_answer_and_is_not_copied(path, change):
+def test_a_damaged_row_is_neither_returned_nor_copied(path, change):
     damage(path, f"UPDATE row SET {change} WHERE number = 8")
     with closing(SqliteStateFile(path)) as file:
         rows = StoredTables(file, 0).load().open("numbers")
@@ -339,13 +339,13 @@ def test_a_missing_row_is_found(path):
         "UPDATE head SET content = x'00' WHERE place = 1",
     ],
 )
-def test_a_damaged_head_is_refused(path, statement):
+def test_a_damaged_head_is_rejected(path, statement):
     damage(path, statement)
     with closing(SqliteStateFile(path)) as file, pytest.raises(StorageError, match="head is dam"):
         list(StoredTables(file, 0).load().head())
 
 
-def test_a_part_that_does_not_continue_a_copy_is_refused(path, monkeypatch):
+def test_a_part_that_does_not_continue_a_copy_is_rejected(path, monkeypatch):
     monkeypatch.setattr(state_copy, "PART_BYTES", 1)
     with (
         closing(SqliteStateFile(path)) as file,
@@ -435,7 +435,7 @@ def test_a_copy_that_was_renamed_onto_a_file_is_never_read(path):
             file.get([b"key"])
 
 
-def test_a_file_that_was_overwritten_by_a_later_one_takes_no_further_rows(path):
+def test_a_file_that_was_overwritten_by_a_later_one_takes_no_more_rows(path):
     with (
         closing(SqliteStateFile(shutil.copy(path, path.with_name("other")))) as other,
         closing(SqliteStateFile(path)) as file,
@@ -448,7 +448,7 @@ def test_a_file_that_was_overwritten_by_a_later_one_takes_no_further_rows(path):
             file.purge()
 
 
-def test_other_files_are_refused(path):
+def test_other_files_are_rejected(path):
     with pytest.raises(StorageError, match="no such file"):
         SqliteStateFile(path.with_name("missing"))
     with pytest.raises(StorageError, match="exists"):
@@ -462,7 +462,7 @@ def test_other_files_are_refused(path):
         SqliteStateFile(path)
 
 
-def test_removed_rows_give_their_room_back(path):
+def test_removed_rows_give_their_space_back(path):
     first_bytes = path.stat().st_size
     with closing(SqliteStateFile(path, sync=False)) as file:
         tables = StoredTables(file, 0).load()
@@ -588,7 +588,7 @@ def test_a_page_that_counts_too_few_cells_spoils_no_backup(path):
             parts.check()
 
 
-def test_a_backup_goes_on_without_room_for_adding_it_up(path, monkeypatch, caplog):
+def test_a_backup_continues_without_space_to_consolidate_it(path, monkeypatch, caplog):
     monkeypatch.setattr(copy_totals, "usable_bytes", lambda _: 0)
     with closing(SqliteStateFile(path)) as file, closing(StreamedPartsChecker()) as parts:
         parts.add(read_part(file, state_copy.CopyPosition()))

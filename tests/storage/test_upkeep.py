@@ -101,7 +101,7 @@ def test_a_purge_is_bounded_and_spares_newer_rows_and_needed_marks(file, tables)
     assert file.wal_bytes == 0
 
 
-def test_a_copy_begins_again_if_its_source_gets_another_id(file, tables):
+def test_a_copy_starts_over_if_its_source_gets_another_id(file, tables):
     part = read_part(file, CopyPosition(), "donor")
     assert list(parts_in(BytesIO(2 * part.framed() + END_OF_PARTS))) == [part, part]
     assert part.after.sender == "donor"
@@ -115,7 +115,7 @@ def test_a_copy_begins_again_if_its_source_gets_another_id(file, tables):
 
 
 @pytest.mark.parametrize("has_moved_on", [False, True])
-def test_a_scan_goes_on_after_each_restart(file, tables, monkeypatch, has_moved_on):
+def test_a_scan_resumes_after_each_restart(file, tables, monkeypatch, has_moved_on):
     def step_after_restart():
         scan = DamageScan(file, tables.load())
         goes_on = scan.step()
@@ -206,7 +206,7 @@ def test_the_progress_of_a_copy_has_an_estimate_after_two_seconds(monkeypatch):
     assert add(999, 900) == "1,100 of about 1,100 MB, 0 s left"
 
 
-def test_a_file_that_is_refused_or_closed_is_not_left_open(file, tables, tmp_path):
+def test_a_file_that_is_rejected_or_closed_is_not_left_open(file, tables, tmp_path):
     shutil.copy(file.path, tmp_path / "copy")
     (tmp_path / "other").write_bytes(b"no database" * 999)
     (tmp_path / "copy").replace(file.path)
@@ -274,7 +274,7 @@ def test_each_use_notices_an_earlier_copy_in_place_of_the_file(file, tables):
             use()
 
 
-def test_an_index_is_sorted_beside_its_file_and_can_be_interrupted(file, tables, monkeypatch):
+def test_an_index_is_sorted_next_to_its_file_and_can_be_interrupted(file, tables, monkeypatch):
     def folders():
         with closing(database.connect()) as db:
             return db.execute("PRAGMA temp_store_directory").fetchall()

@@ -46,7 +46,7 @@ PARTS = {
         "hosting/test_run_values.py",
         "hosting/test_source_versions.py",
         "hosting/test_stored_actors.py",
-        "island/test_archive.py::test_an_island_goes_on_from_its_archive",
+        "island/test_archive.py::test_an_island_resumes_from_its_archive",
         "island/test_as_in_tests.py",
         "island/test_backup.py::test_a_backup_is_signed_with_the_secret",
         "island/test_events.py",
@@ -99,7 +99,7 @@ PARTS = {
     # The default gate's upgrade and partition tests.
     "live": [
         "cluster/test_node_loss.py::test_the_only_host_is_replaced_through_its_starter",
-        "released/test_pipelines.py::test_runs_go_on_through_a_live_upgrade",
+        "released/test_pipelines.py::test_runs_continue_through_a_live_upgrade",
     ],
     "libraries": [
         "embedding/test_reloaders.py::test_each_child_of_a_reloader_gets_the_island[django]",
@@ -118,7 +118,7 @@ PARTS = {
         "released/test_erasure.py",
         "released/test_mixed.py",
         "released/test_orders.py",
-        "released/test_pipelines.py::test_runs_go_on_through_a_live_upgrade[oldest]",
+        "released/test_pipelines.py::test_runs_continue_through_a_live_upgrade[oldest]",
         "released/test_programs.py",
         "released/test_rollback.py",
         "released/test_upgrade.py",

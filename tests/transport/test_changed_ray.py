@@ -122,7 +122,7 @@ def test_constants_and_private_arguments_have_fallbacks(internals):
     assert internals["spilling_affinity"](ray.NodeID.from_random().hex()).soft
 
 
-def test_only_code_with_a_part_of_ray_is_refused(monkeypatch):
+def test_only_code_with_a_part_of_ray_is_rejected(monkeypatch):
     task = ray.remote(lambda: None)
     del task._uuid, task._function
     monkeypatch.setattr(ray_handles, "HANDLE_LOADER", ("ray._moved", "load"))

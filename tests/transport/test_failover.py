@@ -80,14 +80,14 @@ def scene(monkeypatch: pytest.MonkeyPatch) -> Scene:
     return Scene(monkeypatch)
 
 
-def test_a_client_that_gets_answers_keeps_its_relay(scene: Scene) -> None:
+def test_a_client_that_gets_responses_keeps_its_relay(scene: Scene) -> None:
     assert not scene.choose_relay(0.0)
     assert not scene.choose_relay(CHECK_AFTER_S), "it is there, and only slow"
     assert not scene.choose_relay(10 * CHECK_AFTER_S)
     assert scene.relay is scene.coordinator
 
 
-def test_a_client_without_answers_switches_to_the_deputy(scene: Scene) -> None:
+def test_a_client_without_responses_switches_to_the_deputy(scene: Scene) -> None:
     scene.lose_the_coordinator()
     assert scene.relay is scene.deputy
 
@@ -108,7 +108,7 @@ def test_a_client_returns_to_the_coordinator_when_that_is_back(scene: Scene) -> 
         assert scene.now < 110.0, "earlier checks are not waited for"
 
 
-def test_a_client_returns_to_the_coordinator_if_the_deputy_does_not_answer(scene: Scene) -> None:
+def test_a_client_returns_to_the_coordinator_if_the_deputy_does_not_respond(scene: Scene) -> None:
     scene.lose_the_coordinator()
     assert not scene.choose_relay(DEPUTY_TIMEOUT_S - 0.1)
     assert scene.choose_relay(DEPUTY_TIMEOUT_S), "all is asked again"
@@ -117,7 +117,7 @@ def test_a_client_returns_to_the_coordinator_if_the_deputy_does_not_answer(scene
     assert scene.relay is scene.deputy
 
 
-def test_a_client_switches_at_once_if_ray_reports_a_lost_relay(scene: Scene) -> None:
+def test_a_client_switches_immediately_if_ray_reports_a_lost_relay(scene: Scene) -> None:
     assert not scene.choose_relay(0.0), "this looks up the deputy"
     assert scene.choose_relay(0.0, lost=True)
     assert scene.relay is scene.deputy
@@ -204,7 +204,7 @@ def test_the_automatic_start_of_ray_is_bypassed(monkeypatch: pytest.MonkeyPatch)
         ray_calls.call_ray(dict.__getitem__, {}, "missing")
 
 
-def test_slow_relays_get_more_time_but_a_lost_one_is_left_at_once(scene: Scene) -> None:
+def test_slow_relays_get_more_time_but_a_lost_one_is_left_immediately(scene: Scene) -> None:
     scene.coordinator.answers = False
     silent_s = 0.0
     while silent_s < 5 * DEPUTY_TIMEOUT_S:  # the time of each answer

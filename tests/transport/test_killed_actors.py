@@ -23,7 +23,7 @@ def start_actor(**options):
     return ray.remote(num_cpus=0, **options)(Actor).remote()
 
 
-def test_it_returns_when_the_process_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_returns_when_the_process_has_exited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(killed_actors, "EXIT_TIMEOUT_S", SOON_S)
     actor, unplaced = start_actor(), start_actor(resources={"nowhere": 1})
     address = ray.get(actor.address.remote(), timeout=SOON_S)
@@ -34,7 +34,7 @@ def test_it_returns_when_the_process_has_ended(monkeypatch: pytest.MonkeyPatch) 
         socket.create_connection(address).close()
 
 
-def test_it_gives_up_on_a_process_that_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_gives_up_on_a_process_that_keeps_running(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(killed_actors, "EXIT_TIMEOUT_S", 0.1)
     actor = start_actor()
     address = ray.get(actor.address.remote(), timeout=SOON_S)

@@ -65,14 +65,14 @@ def test_results_arrive(credentials: Credentials) -> None:
     assert asyncio.run(results(credentials, credentials)) == [5, b"bodybody", "own_0", 8]
 
 
-def test_a_caller_without_the_secret_is_refused() -> None:
+def test_a_caller_without_the_secret_is_rejected() -> None:
     assert asyncio.run(results(NO_SECRET, SECRET)) == [SecretNeeded] * 4
     assert asyncio.run(results(SECRET, NO_SECRET)) == [WrongSecret] * 4
     other = Credentials(b"o" * 32, "rome")
     assert asyncio.run(results(other, SECRET)) == [WrongSecret] * 4
 
 
-def test_the_follow_up_of_a_method_runs_after_its_answer() -> None:
+def test_the_follow_up_of_a_method_runs_after_its_response() -> None:
     steps: list[str] = []
     served = ServedMethod(lambda: steps.append("call"), then=lambda: steps.append("then"))
     method = line_methods(NO_SECRET, {"turn": served})["turn"]

@@ -57,7 +57,7 @@ def test_a_format_of_the_user_keeps_its_tracebacks(tmp_path):
     assert found.endswith("OSError: chained") and other == texts[1]
 
 
-def test_rotated_files_are_read_from_the_oldest_on_and_those_of_others_are_not(tmp_path):
+def test_rotated_files_are_read_oldest_first_and_other_workers_files_are_skipped(tmp_path):
     (tmp_path / "old").mkdir()
     (tmp_path / "old" / NAME).write_text("    its end\nother\n")
     (tmp_path / f"{NAME}.2").write_text("abc123 second\n")
@@ -69,7 +69,7 @@ def test_rotated_files_are_read_from_the_oldest_on_and_those_of_others_are_not(t
     assert read(tmp_path) == (["abc123 second", "    its end", "other"], Gap.ROTATED)
 
 
-def test_the_output_of_an_actor_lacks_that_of_earlier_tasks_and_rays_own_lines(tmp_path):
+def test_an_actors_output_excludes_earlier_tasks_and_rays_own_lines(tmp_path):
     earlier = b":job_id:01000000\n:task_name:f\nof a task\n:actor_name:DetachedStep\n"
     (tmp_path / NAME).write_bytes(earlier + b"one \xff\n\n:task_name:run\nunfinished")
     assert read(tmp_path) == (["one \\xff", "", "unfinished"], None)

@@ -77,7 +77,7 @@ def ways(calls, count, request=PART):
     return [calls.request(request).get(SOON_S) for _ in range(count)]
 
 
-def test_all_parts_but_the_first_go_by_one_line_that_ends_with_the_copy(donor, pauses):
+def test_all_parts_but_the_first_use_one_line_that_closes_with_the_copy(donor, pauses):
     donor.listen()
     calls = PartCalls(donor)
     assert ways(calls, 4) == ["ray", "line", "line", "line"]
@@ -114,7 +114,7 @@ def test_a_lost_line_leaves_its_request_to_ray_and_is_replaced(donor):
     assert ways(calls, 1) == ["line"]
 
 
-def test_a_copy_whose_lines_stay_silent_goes_on_by_ray(donor):
+def test_a_copy_whose_lines_stay_silent_continues_over_ray(donor):
     donor.listen()
     donor.may_answer.clear()
     calls = PartCalls(donor)
@@ -125,7 +125,7 @@ def test_a_copy_whose_lines_stay_silent_goes_on_by_ray(donor):
     assert ways(calls, 1) == ["ray"]
 
 
-def test_an_answer_after_the_end_of_ray_is_dropped(donor):
+def test_a_response_after_ray_shuts_down_is_dropped(donor):
     donor.listen()
     calls = PartCalls(donor)
     ways(calls, 1)

@@ -18,14 +18,14 @@ from paxos_ray.transport.probes import (
 from tests.transport.ports import port
 
 
-def test_a_process_that_is_busy_or_has_ended_is_not_cut_off() -> None:
+def test_a_process_that_is_busy_or_has_exited_is_not_cut_off() -> None:
     with port() as busy, port(silent=True) as far:
         with port() as ended:
             pass
         assert asyncio.run(silent_ports([busy, far, ended])) == [far]
 
 
-def test_no_node_is_blamed_if_none_answers() -> None:
+def test_no_node_is_blamed_if_none_responds() -> None:
     with port(silent=True) as one, port(silent=True) as other:
         assert asyncio.run(silent_ports([one, other])) == []
 

@@ -32,7 +32,7 @@ def test_a_responsive_coordinator_costs_no_call_to_the_deputy():
 
 
 @pytest.mark.parametrize("failure", [SILENT, ProcessLost("it is unreachable")])
-def test_an_acting_deputy_answers(failure):
+def test_an_acting_deputy_responds(failure):
     failover = relays([failure], ["samples"])
     assert Query(failover, ReadSamples(since=2.0)).wait(SOON_S) == "samples"
     asked = AskDeputy(method=REQUEST, arguments=("ReadSamples", {"since": 2.0}))
@@ -40,18 +40,18 @@ def test_an_acting_deputy_answers(failure):
 
 
 @pytest.mark.parametrize("outcome", [None, SILENT, UpgradeNeeded("old"), ProcessEnded("gone")])
-def test_a_deputy_without_an_answer_does_not_hide_the_coordinators(outcome):
+def test_a_deputy_without_a_response_does_not_hide_the_coordinators_response(outcome):
     failover = relays([SILENT, SILENT, "report"], [outcome, outcome])
     assert Query(failover, "survey").wait(SOON_S) == "report"
     assert failover.deputy.request.call_count == (1 if outcome is SILENT else 2)
 
 
-def test_the_end_of_the_coordinator_is_reported_although_a_deputy_would_answer():
+def test_a_dead_coordinator_is_reported_even_if_a_deputy_would_respond():
     with pytest.raises(ProcessEnded):
         Query(relays([ProcessEnded("shut down")], ["report"]), "survey").wait(SOON_S)
 
 
-def test_a_query_times_out_if_neither_relay_answers():
+def test_a_query_times_out_if_neither_relay_responds():
     with pytest.raises(NoAnswer):
         Query(relays(SILENT, SILENT), "survey").wait(0.01)
 

@@ -146,7 +146,7 @@ class Newcomer:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
-def test_a_new_process_can_list_the_nodes_in_many_threads_at_once() -> None:
+def test_a_new_process_can_list_the_nodes_in_many_threads_concurrently() -> None:
     """The gate also runs this on the oldest Ray, which would abort the process."""
     assert ray.get(Newcomer.remote().count_nodes.remote(4), timeout=LIMIT_S) == [1] * 4
 

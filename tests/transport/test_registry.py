@@ -177,7 +177,9 @@ def test_a_handle_s_credentials_are_for_one_founding_of_an_island(connection: Co
     connect("rome", credentials).check()
 
 
-def test_a_handle_is_refused_if_the_other_island_has_another_secret(connection: Connection) -> None:
+def test_a_handle_is_rejected_if_the_other_island_has_another_secret(
+    connection: Connection,
+) -> None:
     secret = credentials_of("rome", "a secret of sixteen bytes")
     other = credentials_of("rome", "another secret of more bytes")
     connection.names(Handle("first", "republic", secret))

@@ -112,7 +112,7 @@ def test_a_caller_too_old_for_requests_needs_an_upgrade(arguments: tuple[Any, ..
         (CountReads().plain(), "CountReads"),  # this actor has no handler for it
     ],
 )
-def test_an_unknown_request_or_field_is_refused(request_: PlainRequest, named: str) -> None:
+def test_an_unknown_request_or_field_is_rejected(request_: PlainRequest, named: str) -> None:
     with pytest.raises(UpgradeNeeded, match=f"lacks the request {named}: .*renew"):
         serve(HANDLERS, (request_,))
 

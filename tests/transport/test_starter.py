@@ -34,7 +34,7 @@ def test_starters_do_not_pile_up_while_no_new_host_joins() -> None:
     assert list(filter(is_needed, "abcd")) == ["d"]
 
 
-def test_a_starter_ends_if_its_deployment_came_and_went_between_two_checks(monkeypatch) -> None:
+def test_a_starter_exits_if_its_deployment_came_and_went_between_two_checks(monkeypatch) -> None:
     monkeypatch.setattr("paxos_ray.transport.starter.create_actor", lambda *_: None)
     starter = Starter.__new__(Starter)
 

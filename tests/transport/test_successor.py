@@ -52,7 +52,7 @@ def test_the_successor_is_found_by_the_names_that_ray_knows(
 
 
 @pytest.mark.parametrize("away", [RpcError("away"), OSError("away"), RuntimeError("away")])
-def test_the_coordinator_stays_the_same_while_ray_does_not_answer(
+def test_the_coordinator_stays_the_same_while_ray_does_not_respond(
     away: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def get_actor(name: str, **_: Any) -> Handle:

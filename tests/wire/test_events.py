@@ -23,7 +23,7 @@ def test_of_two_events_with_one_id_the_earlier_is_kept_in_any_order() -> None:
         assert known.merge(order) == [], "or two copies would send them back and forth"
 
 
-def test_a_mark_gives_later_arrivals_and_that_of_another_copy_gives_all() -> None:
+def test_a_mark_returns_later_arrivals_and_another_copys_mark_returns_all() -> None:
     known = EventList()
     known.merge([event(5.0)])
     mark = known.mark

@@ -41,7 +41,7 @@ def test_a_condition_accepts_these_values(condition, accepted) -> None:
         {"ray.io/node-id": "abc"},
     ],
 )
-def test_a_malformed_selector_is_refused(selector) -> None:
+def test_a_malformed_selector_is_rejected(selector) -> None:
     with pytest.raises(InvalidArgument, match="label_selector"):
         checked_selector(selector)
 
@@ -55,6 +55,6 @@ def test_the_option_takes_pairs_and_json() -> None:
 
 
 @pytest.mark.parametrize("texts", [["pool"], ["[1]"], ["pool=a", "pool=b"]])
-def test_a_malformed_option_is_refused(texts) -> None:
+def test_a_malformed_option_is_rejected(texts) -> None:
     with pytest.raises(typer.BadParameter):
         parse_selector(texts)

@@ -62,7 +62,7 @@ def test_equal_values_have_one_content() -> None:
     assert PackedValue(one).content != PackedValue(other).content
 
 
-def test_what_cannot_be_pickled_is_refused() -> None:
+def test_what_cannot_be_pickled_is_rejected() -> None:
     with pytest.raises(TypeError, match="generator"):
         PackedValue(each for each in "abc")
 

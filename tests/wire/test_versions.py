@@ -241,7 +241,7 @@ def test_neighbouring_versions_are_read(version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [VERSION + 2, VERSION + 100])
-def test_messages_of_distant_versions_are_refused_unread(version: int) -> None:
+def test_messages_of_distant_versions_are_rejected_unread(version: int) -> None:
     sealed = MARK + bytes([version]) + pickle.dumps(_Mine())
     with pytest.raises(WrongVersion, match=rf"version {version}\b.* version {VERSION}:") as caught:
         unseal(sealed)

@@ -298,7 +298,7 @@ def await_none(watcher: int) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("which", ["watcher", "savepoint", "server"])
 @pytest.mark.may_log("died, so this process is exiting too")
-def test_a_citizen_ends_if_a_process_of_its_object_dies(
+def test_a_citizen_exits_if_one_of_its_object_processes_dies(
     relying: subprocess.Popen[str], which: str
 ) -> None:
     watcher = watcher_of(relying)
@@ -317,7 +317,7 @@ def test_a_citizen_ends_if_a_process_of_its_object_dies(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM, None])
-def test_a_citizen_that_ends_leaves_no_processes_behind(
+def test_a_citizen_that_exits_leaves_no_processes_behind(
     relying: subprocess.Popen[str], how: signal.Signals | None
 ) -> None:
     watcher = watcher_of(relying)
@@ -331,7 +331,7 @@ def test_a_citizen_that_ends_leaves_no_processes_behind(
     await_none(watcher)
 
 
-def test_retiring_an_object_ends_its_processes() -> None:
+def test_retiring_an_object_stops_its_processes() -> None:
     before = children_of(os.getpid())
     pair = Pair(Inventory)
     (watcher,) = children_of(os.getpid()) - before

@@ -37,14 +37,14 @@ def finished(reply: Reply, max_bytes: int = MAX_BYTES) -> Any:
 
 
 @pytest.mark.slow
-def test_a_long_answer_shows_the_state_at_the_time_of_the_query(pair: Pair) -> None:
+def test_a_long_response_shows_the_state_at_the_time_of_the_query(pair: Pair) -> None:
     before = ask(pair, "all")
     pair.call(("fill", 3))
     after = ask(pair, "all")
     assert len(finished(after)) == len(finished(before)) + 3 > MANY
 
 
-def test_answers_that_are_too_large_or_invalid_are_refused(pair: Pair) -> None:
+def test_responses_that_are_too_large_or_invalid_are_rejected(pair: Pair) -> None:
     with pytest.raises(TooLarge, match=r"more than 1,000 bytes .* return less at a time"):
         finished(ask(pair, "all"), 1_000)
     with pytest.raises(OperationFailed, match="lock"):

@@ -167,7 +167,7 @@ def test_no_page_is_sent_twice_after_a_fault_of_the_donor(join, fault):
     )
 
 
-def test_after_a_power_cut_the_same_donor_mends_the_draft(join):
+def test_after_a_power_cut_the_same_donor_repairs_the_draft(join):
     join.events[8] = raising(ProcessEnded("it stands for the receiver's end"))
     with pytest.raises(ProcessEnded):
         join.run()
@@ -183,7 +183,7 @@ def test_after_a_power_cut_the_same_donor_mends_the_draft(join):
 @pytest.mark.parametrize(
     "point", [(SqliteTransaction, "become_copy"), (os, "rename"), (page_copy.PageDraft, "delete")]
 )
-def test_a_copy_goes_on_after_a_kill_at_its_end(join, monkeypatch, point):
+def test_a_copy_resumes_after_a_kill_at_its_end(join, monkeypatch, point):
     with monkeypatch.context() as patch:
         join.events[2] = lambda: patch.setattr(*point, raising(SystemExit))
         with pytest.raises(SystemExit):
@@ -199,7 +199,7 @@ def test_a_donor_of_an_earlier_release_sends_rows(join):
     assert join.row_bytes
 
 
-def test_pages_of_an_earlier_format_are_refused_at_once(join):
+def test_pages_in_an_earlier_format_are_rejected_immediately(join):
     """They may lack checksums, which a copy of the rows has."""
     with join.donor.file.connection() as db:
         db.execute("PRAGMA user_version = 0")
@@ -238,7 +238,7 @@ def test_after_a_large_deletion_the_copy_is_smaller(join):
     assert join.own.path.stat().st_size < join.file_bytes / 2
 
 
-def test_a_copy_without_room_fails_at_once(join, monkeypatch):
+def test_a_copy_without_space_fails_immediately(join, monkeypatch):
     for module in (page_copy, incoming_copy):
         monkeypatch.setattr(module, "usable_bytes", lambda _: join.file_bytes // 2)
     with pytest.raises(StorageError, match="the copy needs at least"):

@@ -43,7 +43,7 @@ def test_groups_are_listed_with_or_without_ls(
     assert (ran.code, "No such command 'inspct'" in ran.err) == (2, True)
 
 
-def test_a_key_is_text_unless_its_type_is_given(run: Any) -> None:
+def test_a_key_is_a_string_unless_its_type_is_given(run: Any) -> None:
     assert run("call", "-5", "call", "--key-type", "integer").out == "-5\n"
     ran = run("call", "-5", "call", "--exact")
     assert (ran.out, "pass --key-type integer" in ran.err) == ("'-5'\n", True)
@@ -139,7 +139,7 @@ def test_dead_messages_of_objects(shop: Any, program: Any) -> None:
 
 
 @pytest.mark.parametrize("command", ["revive", "drop"])
-def test_an_unknown_id_is_refused(shop: Any, program: Any, command: str) -> None:
+def test_an_unknown_id_is_rejected(shop: Any, program: Any, command: str) -> None:
     for group in ((), ("--actors", "carts")):
         ran = program("messages", command, "shop", 9, *group)
         assert (ran.code, "has the ID 9" in ran.err) == (4, True)

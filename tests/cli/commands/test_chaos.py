@@ -67,7 +67,7 @@ def test_a_run_in_which_a_fault_never_took_place_is_bad(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_unavailable_faults_are_refused_before_anything_is_done(
+def test_unavailable_faults_are_rejected_before_anything_is_done(
     name: str, cluster: str, program: Callable[..., Any]
 ) -> None:
     launch(name, 3, progress=False)

@@ -45,7 +45,7 @@ def test_maps(shop: testing.LocalIsland, program: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", ["-5", "-0.5", "-.5", "-5 °C"])
-def test_a_value_can_begin_with_a_minus(
+def test_a_value_can_start_with_a_minus(
     shop: testing.LocalIsland, program: Any, value: str
 ) -> None:
     program("map", "put", "shop", "prices", "tea", value)
@@ -170,7 +170,7 @@ def test_the_traceback_of_a_method_can_be_shown(
     assert ", in read" in program("call", "shop", "x", "read").err
 
 
-def test_words_among_exact_arguments_are_text(shop: testing.LocalIsland, program: Any) -> None:
+def test_words_among_exact_arguments_are_strings(shop: testing.LocalIsland, program: Any) -> None:
     shop.deploy("x", Failing)
     ran = program("call", "shop", "x", "echo", "long rope", "2", "true", '"3"', "--exact")
     assert ran.out == "('long rope', 2, True, '3')\n"

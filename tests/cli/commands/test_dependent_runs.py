@@ -202,7 +202,7 @@ def test_only_its_name_retries_a_child_whose_error_was_caught(shop, deploy, comm
     child.result(SOON_S)
 
 
-def test_the_alarm_and_a_filter_keep_the_failures_that_no_parent_has_got(shop, deploy, command):
+def test_the_alarm_and_a_filter_keep_the_failures_that_no_parent_received(shop, deploy, command):
     orders = deploy("other.pay.start()\n" + invoicing())
     orders["a"].order()
     (alarm,) = alarms(shop)
@@ -548,7 +548,7 @@ def test_parents_are_cancelled_first(shop, deploy, command, monkeypatch):
     assert outside.notes == ["cleanup"] * 4
 
 
-def test_a_child_waits_until_its_parent_has_got_the_cancellation(shop, deploy, command):
+def test_a_child_waits_until_its_parent_received_the_cancellation(shop, deploy, command):
     orders = deploy(
         "child = other.wait.start()\nawait go()\nhold('busy')\nawait step(child.result)"
     )

@@ -36,7 +36,7 @@ def test_json_has_a_line_for_each_event(program: Any) -> None:
     assert IslandEvent(**json.loads(line)) == PAUSE
 
 
-def test_follow_prints_each_event_once_until_the_island_ends(program: Any) -> None:
+def test_follow_prints_each_event_once_until_the_island_stops(program: Any) -> None:
     ran = program("events", "shop", "--follow")
     texts = [line.partition("  ")[2] for line in ran.out.splitlines()]
     assert texts == ["Writes paused.", r"It died: [red]\x1b[2J\nbadly."]

@@ -99,7 +99,7 @@ def test_the_page_shows_the_other_fields():
 
 
 @pytest.mark.parametrize("order", [(True, False), (False, True)])
-def test_either_the_code_that_has_stored_a_field_or_the_present_code_hides_it(shop, order):
+def test_a_field_is_hidden_if_the_storing_code_or_the_current_code_hides_it(shop, order):
     def user_class(is_shown):
         @dataclass
         class User:

@@ -142,7 +142,7 @@ def test_a_secret_that_was_launched_with_its_byte_order_mark(
     assert program_at("--secret-file", file, "shutdown", name).code == 0
 
 
-def test_refusals(program_at: Any, name: str) -> None:
+def test_invalid_requests_are_rejected(program_at: Any, name: str) -> None:
     for arguments in (
         ("status", name),
         ("scale", name, 3),

@@ -109,7 +109,7 @@ def test_a_command_holds_a_lock(shop: testing.LocalIsland, program: Any) -> None
 @pytest.mark.slow
 @pytest.mark.usefixtures("_each_system")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_after_a_signal_all_end_before_the_next_holder_begins(
+def test_after_a_signal_all_processes_exit_before_the_next_holder_starts(
     shop: testing.LocalIsland, run: Any, number: int, request: pytest.FixtureRequest
 ) -> None:
     def interrupt() -> None:
@@ -156,14 +156,16 @@ def test_parents_are_signalled_before_their_children(monkeypatch: pytest.MonkeyP
     ],
     ids=["revoked", "session ended", "retired", "shut down"],
 )
-def test_all_end_when_the_lock_is_lost(shop: testing.LocalIsland, run: Any, lose: Any) -> None:
+def test_all_processes_exit_when_the_lock_is_lost(
+    shop: testing.LocalIsland, run: Any, lose: Any
+) -> None:
     ran = run(FAMILY, lambda: lose(shop), grace=10 * SOON_S)
     assert (ran.code, "lock 'till' was lost" in ran.err, running()) == (4, True, [])
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_each_system")
-def test_children_that_outlive_the_script_are_ended(run: Any) -> None:
+def test_children_that_outlive_the_script_are_stopped(run: Any) -> None:
     ran = run("sleep 300 & echo $! >> pids; exit 3", lambda: None, count=1)
     assert (ran.code, "stopped 1 process" in ran.err, running()) == (3, True, [])
 
@@ -176,7 +178,7 @@ def test_a_daemon_outlives_a_command_that_exits_by_itself(run: Any) -> None:
     assert (ran.code, ran.err) == (0, "")
 
 
-def test_all_end_when_the_supervisor_is_killed(run: Any) -> None:
+def test_all_processes_exit_when_the_supervisor_is_killed(run: Any) -> None:
     def kill() -> None:
         until(Path("supervisor").read_text)
         os.kill(int(Path("supervisor").read_text()), signal.SIGKILL)
@@ -186,7 +188,7 @@ def test_all_end_when_the_supervisor_is_killed(run: Any) -> None:
 
 
 @pytest.mark.slow
-def test_all_end_when_the_program_and_its_group_are_killed() -> None:
+def test_all_processes_exit_when_the_program_and_its_group_are_killed() -> None:
     with subprocess.Popen(command(FAMILY), start_new_session=True) as process:
         started()
         os.killpg(process.pid, signal.SIGKILL)
@@ -194,7 +196,7 @@ def test_all_end_when_the_program_and_its_group_are_killed() -> None:
 
 
 @pytest.mark.slow
-def test_all_end_when_the_lock_is_not_renewed() -> None:
+def test_all_processes_exit_when_the_lock_is_not_renewed() -> None:
     """The script stops the program, which is as if the island could not be reached."""
     script = "sleep 300 & echo $! >> pids; kill -STOP $(ps -o ppid= -p $PPID); wait"
     with subprocess.Popen(command(script, 2.0), stderr=subprocess.PIPE, text=True) as process:
@@ -206,7 +208,7 @@ def test_all_end_when_the_lock_is_not_renewed() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("linux", [True, False])
-def test_a_command_reads_the_terminal_and_ends_by_ctrl_c(linux: bool) -> None:
+def test_a_command_reads_the_terminal_and_exits_on_ctrl_c(linux: bool) -> None:
     keyboard, terminal = pty.openpty()
     # Other systems may miss a child that has just left the session when Ctrl-C ends its parent.
     family = FAMILY if linux else FAMILY.replace("os.setsid(); ", "")

@@ -137,7 +137,7 @@ def test_a_file_name_is_shown_unchanged(program: Any, recorded: Path, name: str)
 
 
 @pytest.mark.parametrize("length", [0, 20])
-def test_a_torn_header_is_refused(program: Any, recorded: Path, length: int) -> None:
+def test_a_torn_header_is_rejected(program: Any, recorded: Path, length: int) -> None:
     path = recorded / "a.jsonl"
     path.write_bytes(path.read_bytes()[:length])
     ran = program("replay", path)
@@ -147,7 +147,7 @@ def test_a_torn_header_is_refused(program: Any, recorded: Path, length: int) -> 
 
 
 @pytest.mark.slow
-def test_a_torn_record_is_refused_unless_told_otherwise(program: Any, recorded: Path) -> None:
+def test_a_torn_record_is_rejected_unless_told_otherwise(program: Any, recorded: Path) -> None:
     path = recorded / "a.jsonl"
     lines = len(path.read_bytes().splitlines())
     path.write_bytes(path.read_bytes()[:-7])
@@ -171,7 +171,7 @@ def test_a_torn_record_is_refused_unless_told_otherwise(program: Any, recorded: 
     assert report["records"][0]["inputs"] == lines - 2
 
 
-def test_a_difference_counts_more_than_a_refusal(program: Any, recorded: Path) -> None:
+def test_a_difference_counts_more_than_a_rejection(program: Any, recorded: Path) -> None:
     change_timeout(recorded / "a.jsonl")
     (recorded / "foreign.jsonl").write_text("hello\n")
     ran = program("replay", recorded)
@@ -237,7 +237,7 @@ def test_output_errors_have_their_own_exit_codes(
     assert (ran.returncode, ran.stderr) == (141, "")
 
 
-def test_a_folder_without_records_is_refused(program: Any, tmp_path: Path) -> None:
+def test_a_folder_without_records_is_rejected(program: Any, tmp_path: Path) -> None:
     ran = program("replay", tmp_path)
     assert (ran.code, ran.out) == (4, "")
     assert f"there is no record in {tmp_path}" in ran.err

@@ -86,7 +86,7 @@ def test_runs_that_cannot_be_checked_do_not_pass(check: Any) -> None:
     assert (ran.code, ran.out.count("\tnot checked\ta migration changes")) == (1, 2)
 
 
-def test_a_wrong_class_is_refused(check: Any) -> None:
+def test_an_invalid_class_is_rejected(check: Any) -> None:
     for name in ("Refund", "new_refunds.py:Refund", "new_refunds:Other", "no:Refund", "ending:A"):
         ran = check(name)
         assert (ran.code, ran.out, name in ran.err) == (2, "", True)

@@ -78,7 +78,7 @@ def test_ls_takes_all_filters_and_keeps_text_harmless(shop, refunds, command, mo
     assert (run["priority"], run["tags"]) == (-1, {"note": "\n", "order": "a=b"})
 
 
-def test_each_command_chooses_runs_by_their_end_and_their_id(shop, refunds, command):
+def test_each_command_selects_runs_by_end_time_and_id(shop, refunds, command):
     def done(*words: object) -> int:
         return json.loads(command(*words, "--yes", "--json").out)["done"]
 
@@ -117,7 +117,7 @@ def test_wrong_usage_changes_nothing(refunds, command):
     assert run.status().state == "failed"
 
 
-def test_it_asks_first_and_refuses_without_a_terminal(refunds, command, monkeypatch):
+def test_it_asks_first_and_fails_without_a_terminal(refunds, command, monkeypatch):
     failed(refunds, "ann")
     failed(refunds, "bob")
     refused = command("delete", "--state", "failed")
@@ -146,7 +146,7 @@ def test_retry_reaches_only_the_matching_runs_and_shows_progress(refunds, comman
     assert [run.status().state for run in others] == ["failed", "waiting"]
 
 
-def test_a_refusal_of_one_run_is_listed_and_stops_no_other(refunds, command):
+def test_one_rejected_run_is_listed_and_does_not_stop_the_others(refunds, command):
     first = failed(refunds, "ann")
     other = reaches(refunds["bob"].reserve.options(tenant="acme").start(), "failed")
     outside.faults.clear()
@@ -208,7 +208,7 @@ def test_cancel_frees_no_place_for_an_older_run_that_is_queued(shop, refunds, co
     assert reaches(queued, "cancelled").steps() == []
 
 
-def test_cancel_reaches_the_children_of_runs_that_have_ended(shop, refunds, command):
+def test_cancel_reaches_the_children_of_finished_runs(shop, refunds, command):
     parent = shop.actors("parents", Parent, hosts=1)["p"].leave.options(tags={"job": "1"}).start()
     (child,) = reaches(parent, "completed").children()
     reaches(child, "waiting")

@@ -137,7 +137,7 @@ def talker_class() -> type:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
-def test_all_that_a_step_writes_is_found_also_after_a_restore(name, cluster, program, tmp_path):
+def test_all_that_a_step_writes_is_found_even_after_a_restore(name, cluster, program, tmp_path):
     island = paxos_ray.launch(name, citizens=1)
     talkers = island.actors("talkers", talker_class(), hosts=1)
     talkers["a"].run.options(run_id="r").start().result(SOON_S)
@@ -155,7 +155,7 @@ def test_all_that_a_step_writes_is_found_also_after_a_restore(name, cluster, pro
     assert "x1b" not in out and "1 of 2" not in out
 
 
-def test_the_logs_from_before_a_move_to_ray_are_those_of_the_program():
+def test_logs_from_before_a_move_to_ray_come_from_the_program():
     host = run_logs.LogSource._make([None] * len(run_logs.LogSource._fields))
     found = SimpleNamespace(mark="", sources=[host._replace(process=Process(EMBEDDED_NODE, 7))])
     (part,) = run_logs.read_logs(found, with_replays=False, timeout_s=SOON_S)

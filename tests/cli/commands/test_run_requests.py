@@ -28,7 +28,7 @@ class Tally:
                 request.reply(total)
 
 
-def test_a_run_is_asked_and_shows_its_answers(shop: Any, program: Any) -> None:
+def test_a_run_can_be_queried_and_shows_its_responses(shop: Any, program: Any) -> None:
     shop.actors("tallies", Tally, hosts=1)["a"].count.options(run_id="r").start()
 
     def command(name: str, *arguments: Any) -> Any:

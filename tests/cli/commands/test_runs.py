@@ -210,7 +210,7 @@ def test_early_signals_do_not_hide_the_messages_behind_them(refunds: Any) -> Non
     assert [each.args for each in refunds.inspect("ann").messages] == [(2,), (3,)]
 
 
-def test_a_paused_run_raises_an_alarm_until_it_is_cancelled_by_force(
+def test_a_paused_run_raises_an_alarm_until_it_is_forcibly_cancelled(
     shop: Any, refunds: Any, command: Any
 ) -> None:
     run = reaches(refunds["ann"].request.start(1), "waiting")

@@ -76,7 +76,7 @@ def test_launch_does_not_show_the_hosts_of_the_last_launch(
     assert shown == [starting]
 
 
-def test_launch_does_not_wait_for_ever_for_a_silent_host(
+def test_launch_does_not_wait_forever_for_a_silent_host(
     program: Any, island: Mock, shown: list[IslandStatus], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(islands, "_HOST_CHECK_TIMEOUT_S", 0.0, raising=False)

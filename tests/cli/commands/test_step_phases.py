@@ -125,7 +125,7 @@ def test_a_step_is_shown_from_its_start_to_its_end(shop, jobs, command, cluster_
     assert (run.result(SOON_S), phases(run)) == ([1], [None])
 
 
-def test_many_steps_are_counted_and_their_alarm_ends_with_their_run(shop, jobs, cluster_has_room):
+def test_many_steps_are_counted_and_their_alarm_clears_with_their_run(shop, jobs, cluster_has_room):
     run = reaches(jobs["a"].fit.start(GPU, GPU), "starting", "starting")
     note_shortage(shop, run, MISSING)
     assert run.status().waits_for == "2 steps (train); detached: 2 waiting for a node with 1 GPU"
@@ -155,7 +155,7 @@ def test_a_restarted_step_waits_for_its_former_process(shop, jobs, command, is_a
     assert run.result(SOON_S) == [2]
 
 
-def test_a_step_that_has_not_begun_can_be_restarted(shop, jobs, cluster_has_room):
+def test_a_step_that_has_not_started_can_be_restarted(shop, jobs, cluster_has_room):
     run = reaches(jobs["a"].fit.start(GPU), "starting")
     assert run.restart_step("train")
     reaches(run, None, "starting")
@@ -164,7 +164,7 @@ def test_a_step_that_has_not_begun_can_be_restarted(shop, jobs, cluster_has_room
     assert run.result(SOON_S) == [2]
 
 
-def test_a_run_that_has_ended_shows_the_process_that_is_left(jobs):
+def test_a_finished_run_shows_its_leftover_process(jobs):
     run = reaches(jobs["a"].fit.start(GPU), "running")
     run.cancel(force=True)
     assert reaches(run, "stopping").status().waits_for is None

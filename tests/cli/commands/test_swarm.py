@@ -115,7 +115,7 @@ def test_a_failure_of_durable_actors_is_not_shrunk(
 
 
 @pytest.mark.parametrize("option", ["--scenarios", "--record"])
-def test_options_for_citizens_are_refused_with_durable_actors(
+def test_options_for_citizens_are_rejected_with_durable_actors(
     program: Callable[..., Any], tmp_path: Path, option: str
 ) -> None:
     ran = program("swarm", "--workload", "actors", option, tmp_path)
@@ -248,7 +248,7 @@ def test_a_dead_worker_does_not_count_as_a_failed_seed(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGKILL, -9)])
-def test_the_child_processes_end_with_the_command(number: signal.Signals, code: int) -> None:
+def test_the_child_processes_exit_with_the_command(number: signal.Signals, code: int) -> None:
     ended = run_and_signal(number, 2, "swarm", "--seeds", "0..99999", "--jobs", "2")
     assert ended.code == code
     assert ("of 100000 schedules, 0 failed" in ended.out) == (number == signal.SIGTERM)

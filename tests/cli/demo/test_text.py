@@ -33,7 +33,7 @@ def test_chunks_hold_every_word_once(texts: list[str], size: int) -> None:
     assert all(words(chunk) for chunk in cut)
 
 
-def test_a_short_text_is_repeated() -> None:
+def test_a_short_input_is_repeated() -> None:
     cut = chunks(["one two\nthree"], 8, 3)
     assert cut == ["one two\nthree", "one two\nthree", "one two"]
 

@@ -133,7 +133,7 @@ def test_json_leaves_nothing_out() -> None:
     assert set(CoordinatorStatus.__dataclass_fields__) <= set(output["coordinator"])
 
 
-def test_no_node_is_called_dispensable_while_a_voter_does_not_answer() -> None:
+def test_no_node_is_called_dispensable_while_a_voter_does_not_respond() -> None:
     status = replace(HEALTHY, nodes=tuple(replace(node, vital=False) for node in NODES))
     assert "coordinator on 10.0.0.0" in shown(status) and "would not stop" not in shown(status)
     assert "would not stop" in shown(replace(status, citizens=(LEADER,)))

@@ -41,14 +41,14 @@ def test_a_failure_after_a_return_is_another_incident() -> None:
 
 
 @pytest.mark.parametrize("kind", ["deputy", "quorum_lost"])
-def test_health_ends_an_incident_that_has_no_other_ending(kind: str) -> None:
+def test_recovered_health_resolves_an_incident_that_has_no_closing_event(kind: str) -> None:
     trouble = event(kind, "Trouble.", severity="warning")
     events = [trouble, event("healthy", time=NOW), trouble]
     assert told(events) == ["Trouble.", "Trouble."]
     assert [incident.resolved_at for incident in incidents_in(events)] == [NOW, None]
 
 
-def test_the_loss_of_the_coordinator_ends_with_its_restart() -> None:
+def test_a_coordinator_restart_resolves_its_loss() -> None:
     events = [event(kind, severity="warning") for kind in ("deputy", "coordinator")]
     assert told(events) == ["Text. Ray started another coordinator."]
 

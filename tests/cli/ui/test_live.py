@@ -44,7 +44,7 @@ def overview(server: PageServer, health: str) -> Any:
         (paxos_ray.IslandShutDown("over"), "ended", "Its data is gone"),
     ],
 )
-def test_the_last_state_stays_when_the_island_no_longer_answers(
+def test_the_last_state_stays_when_the_island_stops_responding(
     shop: Any, server: PageServer, error: Exception, health: str, answer: str
 ) -> None:
     def fail(**_: Any) -> None:
@@ -69,7 +69,7 @@ def test_an_island_that_hangs_does_not_hold_up_the_page(
     released.set()
 
 
-def test_an_island_that_has_stopped_answering_is_no_longer_called_healthy(
+def test_an_island_that_has_stopped_responding_is_no_longer_called_healthy(
     shop: Any, server: PageServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     overview(server, "healthy")

@@ -20,7 +20,7 @@ def alarm(name):
     return paxos_ray.IslandEvent(made_up.NOW - 50, "alarm", "warning", "Alarm.", **fields)
 
 
-def test_ended_alarms_collapse_and_do_not_displace_an_open_one(shop, browser):
+def test_cleared_alarms_collapse_and_do_not_displace_an_open_one(shop, browser):
     events = [*map(alarm, "abcd"), *(made_up.event("alarm_ended", subject=name) for name in "bcd")]
     shop.events = lambda **_: events
     endpoints = live_endpoints(lambda: ["shop"], lambda _: shop)

@@ -30,7 +30,7 @@ def test_each_place_has_its_runs_with_their_incidents(tmp_path: Path) -> None:
                 ask(page, "run", **query)
 
 
-def test_a_place_without_valid_records_is_refused(tmp_path: Path) -> None:
+def test_a_location_without_valid_records_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(CommandError, match="there is no record"):
         replay_endpoints([tmp_path])
     (tmp_path / "a.jsonl").symlink_to("nowhere")

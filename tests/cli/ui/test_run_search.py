@@ -33,7 +33,7 @@ def refunds(shop: Any) -> Any:
     return refunds
 
 
-def test_the_tab_reads_all_groups_at_once(shop: Any, refunds: Any, monkeypatch: Any) -> None:
+def test_the_tab_reads_all_groups_concurrently(shop: Any, refunds: Any, monkeypatch: Any) -> None:
     """So its cost does not grow with them, and one that is retired meanwhile does no harm."""
     shop.actors("credits", Refund, hosts=1)
     read_all = Viewer.read_all
@@ -64,7 +64,7 @@ def test_each_field_filters_the_runs(shop: Any, refunds: Any) -> None:
     assert ids(actor="'2'") == []
 
 
-def test_a_long_search_goes_on_with_the_next_page(
+def test_a_long_search_continues_with_the_next_page(
     shop: Any, refunds: Any, monkeypatch: Any
 ) -> None:
     monkeypatch.setattr(search, "MAX_PROBES", 1)

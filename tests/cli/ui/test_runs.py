@@ -43,7 +43,7 @@ def shop() -> Iterator[testing.LocalIsland]:
 
 
 @pytest.mark.parametrize("idle", ["wait", "lost"])
-def test_a_week_leaves_room_for_steps_of_milliseconds(idle: str) -> None:
+def test_a_week_long_timeline_leaves_space_for_millisecond_steps(idle: str) -> None:
     rows = [row(1, "completed", 0, 2), row(2, idle, 2, WEEK_MS)]
     page = page_of([*rows, row(3, "completed", WEEK_MS, WEEK_MS + 6)], "", "", 0, START)
     widths = [each["bars"][0]["width"] for each in page["rows"]]

@@ -83,6 +83,6 @@ def test_a_post_needs_the_token_in_a_header_and_the_same_origin() -> None:
         assert calls == [{"n": "1"}]
 
 
-def test_invalid_parameters_are_refused(server: PageServer) -> None:
+def test_invalid_parameters_are_rejected(server: PageServer) -> None:
     for query in ("", "n=x&", "n=1&m=2&"):
         refusal(server.url.replace("?", f"double?{query}"), 400)

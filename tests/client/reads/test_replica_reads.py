@@ -274,7 +274,7 @@ def cluster_of_five() -> Iterator[World]:
     made.close(RuntimeError("the test has ended"))
 
 
-def test_if_the_leader_cannot_answer_all_citizens_are_tried_again(
+def test_if_the_leader_cannot_respond_all_citizens_are_tried_again(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replica_reads, "_ROUND_BACKOFF", Backoff(0.0, 0.0))
@@ -291,7 +291,7 @@ def test_if_the_leader_cannot_answer_all_citizens_are_tried_again(
 
 
 @pytest.mark.parametrize("count", [0, 2])
-def test_a_leader_s_answer_with_a_wrong_number_of_results_is_ignored(
+def test_a_leader_response_with_the_wrong_number_of_results_is_ignored(
     world: World, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     monkeypatch.setattr(replica_reads, "_ROUND_BACKOFF", Backoff(0.0, 0.0))
@@ -333,7 +333,7 @@ def test_dead_citizens_are_not_asked_again(world: World) -> None:
         seal((at(9), b"torn", ReplicaRoster(2, ()))),
     ],
 )
-def test_an_unreadable_answer_is_ignored(world: World, torn: Any) -> None:
+def test_an_unreadable_response_is_ignored(world: World, torn: Any) -> None:
     response = world.read("session")
     first = world.asked()
     first.answers_with(torn)
@@ -360,7 +360,7 @@ def test_unreachable_citizens_and_those_without_a_state_are_left_out_for_a_while
     assert world.asked().id == last.id
 
 
-def test_a_silent_citizen_is_left_out_but_its_late_answer_is_used(
+def test_a_silent_citizen_is_left_out_but_its_late_response_is_used(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 0.05)
@@ -393,7 +393,7 @@ def test_a_silent_citizen_is_noticed_while_other_reads_pause(
     world.close(RuntimeError("over"))
 
 
-def test_the_unanswered_rest_of_a_call_is_sent_before_later_reads() -> None:
+def test_the_pending_rest_of_a_call_is_sent_before_later_reads() -> None:
     one = World("a").begin()
     one.read()
     held = one.asked()
@@ -413,7 +413,7 @@ def test_the_unanswered_rest_of_a_call_is_sent_before_later_reads() -> None:
     one.close(RuntimeError("over"))
 
 
-def test_answers_contain_changes_of_the_roster(world: World) -> None:
+def test_responses_include_roster_changes(world: World) -> None:
     read = world.read()
     call = world.asked()
     assert call.look.known == 1
@@ -447,7 +447,9 @@ def test_if_no_citizen_is_left_the_coordinator_is_asked(
 
 
 @pytest.mark.may_log("island i: cannot list its citizens")
-def test_no_error_ends_the_thread_that_asks_for_the_roster(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_error_stops_the_thread_that_asks_for_the_roster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(replica_reads, "_ROSTER_INTERVAL_S", 0.0)
     world, fails = World("a"), [OSError("away"), ZeroDivisionError()]
     learn = world._learn
@@ -464,7 +466,7 @@ def test_no_error_ends_the_thread_that_asks_for_the_roster(monkeypatch: pytest.M
     world.close(RuntimeError("over"))
 
 
-def test_a_read_without_an_answer_raises_no_quorum_and_is_answered_later(
+def test_a_read_without_a_response_raises_no_quorum_and_completes_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(replica_reads, "_ROSTER_INTERVAL_S", 0.0)
@@ -483,7 +485,7 @@ def test_a_read_without_an_answer_raises_no_quorum_and_is_answered_later(
 UNKNOWN = Reply(ERROR, ("UnknownObject", "none yet"))
 
 
-def test_an_error_of_the_object_is_the_answer(world: World) -> None:
+def test_an_error_from_the_object_is_the_response(world: World) -> None:
     read = world.read()
     call = world.asked()
     call.future.set_result(seal((at(1), encode_replies([UNKNOWN]), None)))
@@ -526,7 +528,7 @@ def test_only_reads_of_the_unknown_object_are_repeated(world: World) -> None:
     assert [each.result(SOON_S) for each in reads] == [1, 2, 3, 4]
 
 
-def test_closing_ends_unanswered_and_later_reads(world: World) -> None:
+def test_closing_fails_pending_and_later_reads(world: World) -> None:
     waiting = [world.read("session"), world.read("eventual")]
     calls = [world.asked(), world.asked()]
     waiting += [world.read() for _ in range(5)]
@@ -541,7 +543,7 @@ def test_closing_ends_unanswered_and_later_reads(world: World) -> None:
         waiting[0].result(SOON_S)
 
 
-def test_a_read_that_is_made_while_the_client_closes_is_answered(world: World) -> None:
+def test_a_read_that_is_made_while_the_client_closes_completes(world: World) -> None:
     queue = Busy(world.read)
     world.reads._queues["eventual"].waiting = queue
     asked = [world.read() for _ in range(4)]
@@ -579,7 +581,7 @@ def test_the_garbage_collector_may_make_a_read_at_any_moment(consistency: str) -
 
 
 @pytest.mark.parametrize("wrong", ["strong", "", None, 1, ["session"]])
-def test_an_unknown_consistency_is_refused_with_the_names_of_the_three(wrong: object) -> None:
+def test_an_unknown_consistency_is_rejected_with_the_names_of_the_three(wrong: object) -> None:
     with pytest.raises(InvalidArgument, match=r"'linearizable', 'session' or 'eventual'"):
         check_consistency(wrong)
     assert check_consistency("session") == "session"

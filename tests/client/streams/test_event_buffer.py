@@ -37,7 +37,7 @@ def taken(buffer: EventBuffer) -> list[Any]:
     return found
 
 
-def test_late_answers_and_answers_after_a_gap_are_ignored() -> None:
+def test_late_responses_and_responses_after_a_gap_are_ignored() -> None:
     buffer = EventBuffer("a", None, at(0), 1 << 20)
     buffer.put(at(0), events(1, 2), at(3))
     buffer.put(at(0), events(1, 2), at(2))
@@ -68,7 +68,7 @@ def test_no_event_is_delivered_before_the_first_position_is_known() -> None:
     assert taken(buffer) == [2]
 
 
-def test_a_watch_begins_once_and_not_beyond_the_end_of_the_log() -> None:
+def test_a_watch_starts_once_and_not_beyond_the_end_of_the_log() -> None:
     buffer = EventBuffer("a", None, None, 1 << 20)
     buffer.begin(at(1))
     buffer.begin(at(2))
@@ -115,7 +115,7 @@ def test_the_position_of_a_closed_watch_is_before_undelivered_events() -> None:
     assert idle.position == at(3)
 
 
-def test_a_full_buffer_has_room_again_when_half_of_it_is_taken() -> None:
+def test_a_full_buffer_has_space_again_when_half_of_it_is_taken() -> None:
     buffer = EventBuffer("a", None, at(0), 4 * ONE)
     assert buffer.room == 4 * ONE
     buffer.put(at(0), events(1, 2, 3), at(3))

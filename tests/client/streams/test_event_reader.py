@@ -198,7 +198,7 @@ def test_events_that_all_citizens_have_trimmed_are_gone() -> None:
         buffer.take()
 
 
-def test_a_watch_without_a_position_begins_at_the_end_of_the_log() -> None:
+def test_a_watch_without_a_position_starts_at_the_end_of_the_log() -> None:
     citizen = Citizen()
     client = Client(coordinator(), a=citizen)
     client.link.known.clear()

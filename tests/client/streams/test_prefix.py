@@ -113,7 +113,7 @@ def test_maps_and_objects_can_be_watched_by_prefix(island: Island) -> None:
     assert asyncio.run(listen()) == ["a", "b", "user/bob", "user/ann", "user/bob"]
 
 
-def test_an_invalid_prefix_is_refused() -> None:
+def test_an_invalid_prefix_is_rejected() -> None:
     client: Any = SimpleNamespace(island="nowhere")
     nobody = paxos_ray.Map(client, "map")
     for wrong in (b"user/", 7, ["user/"], True):

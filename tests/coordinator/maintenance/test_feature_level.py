@@ -16,7 +16,7 @@ from paxos_ray.wire import messages
 
 
 @pytest.mark.slow
-def test_a_new_island_has_the_newest_level_from_its_first_answer_on(name: str) -> None:
+def test_a_new_island_has_the_newest_level_from_its_first_response_on(name: str) -> None:
     island = launch(name, citizens=3)
     client = island._client
     island.counter("sold").increment(1)
@@ -32,7 +32,7 @@ def test_a_new_island_has_the_newest_level_from_its_first_answer_on(name: str) -
     [TimedOut("late"), NoQuorum("starting"), Overloaded("full"), ActorUnavailableError("", None)],
     ids=lambda error: type(error).__name__,
 )
-def test_a_leader_that_cannot_answer_yet_causes_no_warning(
+def test_a_leader_that_cannot_respond_yet_causes_no_warning(
     error: Exception, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(feature_level, "_RETRY_DELAY_S", 0)

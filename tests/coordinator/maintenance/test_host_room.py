@@ -15,7 +15,7 @@ from tests.support.soon import SOON_S, until
 
 
 @pytest.mark.slow
-def test_an_old_host_is_in_the_way_only_if_its_end_makes_room(cluster: str) -> None:
+def test_an_old_host_is_in_the_way_only_if_stopping_it_frees_capacity(cluster: str) -> None:
     @ray.remote(num_cpus=0)
     class Slow:
         def __init__(self):

@@ -155,7 +155,7 @@ def test_only_a_new_or_released_group_is_starting(monkeypatch: pytest.MonkeyPatc
     assert not is_starting(bare)
 
 
-def test_a_host_is_silent_until_it_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_is_silent_until_it_responds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hosts, "time", Mock(monotonic=Mock(side_effect=[0, 40, 41, 42])))
     supervisor = hosts.HostSupervisor(Mock(), Mock())
     for silent in ({"h-1": 40}, {}):

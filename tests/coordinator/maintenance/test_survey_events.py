@@ -88,7 +88,7 @@ class Scene:
         return [event.kind for event in self.log.known.since(mark)]
 
 
-def test_an_alarm_begins_and_ends_once_however_it_changes_or_flaps() -> None:
+def test_an_alarm_is_raised_and_cleared_once_however_it_changes_or_flaps() -> None:
     scene = Scene()
     assert scene.show(report(), 2) == ["healthy"]
     assert scene.show(with_dead(1), 2) + scene.show(report(), 1) == [], "it was too short"
@@ -114,7 +114,7 @@ def test_failed_runs_raise_an_alarm_and_leave_the_island_healthy() -> None:
     assert scene.show(with_failures(1), 20) == ["healthy"]
 
 
-def test_further_failures_are_added_up_in_few_events() -> None:
+def test_later_failures_are_aggregated_into_a_few_events() -> None:
     scene = Scene()
     scene.show(with_failures(1), 2)
     assert scene.show(with_failures(2_501), 50) + scene.show(report(""), 2) == []
@@ -132,7 +132,7 @@ def test_further_failures_are_added_up_in_few_events() -> None:
     assert successor.show(with_failures(4_001), 2) == ["runs_failed"]
 
 
-def test_the_counter_of_failures_does_not_fall_while_no_citizen_answers() -> None:
+def test_the_failure_counter_does_not_drop_while_no_citizen_responds() -> None:
     totals = Totals()
     for given in (with_failures(7), report("")):
         assert ("run_failures_total", ("carts",), 7) in turn_readings(given, totals)
@@ -155,7 +155,7 @@ def test_a_survey_from_before_the_majority_returned_records_no_outage() -> None:
     assert scene.show(report("a"), 3) == []
 
 
-def test_an_incident_ends_with_health_even_if_no_survey_has_seen_it() -> None:
+def test_an_incident_is_resolved_by_health_even_if_no_survey_saw_it() -> None:
     now = time.time()
     healthy = IslandEvent(now - 9, "healthy", "info", "")
     assert Scene(healthy, IslandEvent(now - 5, "backup", "info", "")).show(report(), 3) == []
@@ -246,7 +246,9 @@ def test_a_nearly_full_disk_is_one_event_for_its_node() -> None:
 
 
 @pytest.mark.parametrize(("state_file", "advice"), [(None, "quota"), (10**9, "cache_bytes")])
-def test_the_advice_on_memory_knows_what_lies_on_disk(state_file: int | None, advice: str) -> None:
+def test_the_memory_advice_accounts_for_what_is_stored_on_disk(
+    state_file: int | None, advice: str
+) -> None:
     given = report(memory_bytes=1000, free_memory_bytes=10, state_file_bytes=state_file)
     (line,) = alarms_in("shop", given).values()
     assert advice in line

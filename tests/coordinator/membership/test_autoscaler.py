@@ -138,7 +138,7 @@ class Readers:
         assert self.failure is None, self.failure
 
 
-def test_autoscaling_follows_the_rate_of_reads_also_after_a_coordinator_is_killed(
+def test_autoscaling_follows_the_rate_of_reads_even_after_a_coordinator_is_killed(
     name: str,
 ) -> None:
     with pytest.raises(InvalidArgument, match="citizens=6 is outside the bounds"):

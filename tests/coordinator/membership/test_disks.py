@@ -66,11 +66,11 @@ class Scene:
     ("files", "state", "needed"),
     [(10 * GB, 8 * GB, 10 * GB), (10 * GB, 2 * GB, 3 * GB), (GB, None, GB), (GB, 10**6, 0)],
 )
-def test_the_room_that_is_needed(files: int, state: int | None, needed: int) -> None:
+def test_the_required_space(files: int, state: int | None, needed: int) -> None:
     assert disks.needed_bytes(stored(files, state)) == needed
 
 
-def test_citizens_are_launched_only_while_a_disk_has_room(
+def test_citizens_are_launched_only_while_a_disk_has_space(
     room: dict[str, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run() -> None:
@@ -89,14 +89,14 @@ def test_citizens_are_launched_only_while_a_disk_has_room(
     asyncio.run(run())
 
 
-def test_the_room_that_is_reported_excludes_that_of_joining_citizens(room: dict[str, int]) -> None:
+def test_the_reported_space_excludes_what_joining_citizens_need(room: dict[str, int]) -> None:
     checked = disks.Disks("/data", lambda: 0.0)
     checked.on_report(stored())
     assert not asyncio.run(checked.has_room("large", joining=2))
     assert "the most that a node has is 5.0 GB" in checked.describe()
 
 
-def test_a_node_that_does_not_answer_is_tried(room: dict[str, int]) -> None:
+def test_a_node_that_does_not_respond_is_tried(room: dict[str, int]) -> None:
     async def run() -> None:
         scene = Scene()
         await scene.membership._launch(1)
@@ -124,7 +124,7 @@ def test_a_small_disk_attracts_no_citizen(room: dict[str, int]) -> None:
     asyncio.run(run())
 
 
-def test_growth_is_refused_if_the_disks_have_no_room(room: dict[str, int]) -> None:
+def test_growth_is_rejected_if_the_disks_have_no_space(room: dict[str, int]) -> None:
     disks.check_disks(stored(), 5)
     with pytest.raises(ClusterTooSmall, match=r"3 new citizens: each needs 10\.0 GB.*25\.0 GB on"):
         disks.check_disks(stored(), 6)

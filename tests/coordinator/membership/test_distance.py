@@ -46,7 +46,7 @@ class Network:
         return self.distance.report()
 
 
-def test_lasting_distance_is_reported_until_it_ends(monkeypatch):
+def test_sustained_distance_is_reported_until_it_clears(monkeypatch):
     network = Network(monkeypatch, (0, 50, 50), (50, 0, 2))
     assert not network.report_after(SLOW_SCORE - 1)
     assert "takes 50 ms, compared with 2 ms" in network.report_after(1)

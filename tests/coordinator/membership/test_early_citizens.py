@@ -29,7 +29,7 @@ def test_early_citizens_are_recognized_however_many_were_launched_so_far() -> No
         assert recognized([*ids[:launched], "other"]) == ids[:launched]
 
 
-def test_those_of_an_earlier_launch_are_not() -> None:
+def test_citizens_from_an_earlier_launch_are_not_adopted() -> None:
     assert recognized(early_ids("earlier", 3)) == []
 
 

@@ -64,7 +64,7 @@ def test_a_citizen_on_the_coordinators_node_leads_soon_and_writes_hardly_wait(
         loop.run_until_complete(play())
 
 
-def test_the_leadership_does_not_go_back_and_forth_for_ever(
+def test_the_leadership_does_not_go_back_and_forth_forever(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Here something else always takes the leadership back."""

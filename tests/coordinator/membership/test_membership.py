@@ -135,7 +135,7 @@ def test_a_removed_citizen_is_not_forgotten_until_it_is_killed(
     asyncio.run(run())
 
 
-def test_citizens_from_before_a_recovery_are_killed_even_if_that_fails_at_first(
+def test_citizens_from_before_a_recovery_are_killed_even_if_the_first_attempt_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ray = FakeKill(monkeypatch, AWAY)

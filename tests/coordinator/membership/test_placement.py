@@ -108,7 +108,7 @@ def test_citizens_leave_the_head_only_for_workers_of_a_class_that_they_use() -> 
     assert placement.move(mixed("hgg"), {"a": "n0", "b": "n0", "c": "n0"}) is None
 
 
-def test_ray_is_not_told_to_prefer_other_nodes_than_that_of_a_deputy(monkeypatch) -> None:
+def test_ray_is_not_told_to_avoid_a_deputys_node(monkeypatch) -> None:
     head, gpu = (node._replace(labels={NODE_ID: node.id * 28}) for node in mixed("hg"))
     monkeypatch.setattr(nodes_module, "living_nodes", lambda: [head, gpu])
     for is_coordinator in (False, True):
@@ -135,7 +135,7 @@ def test_of_equal_nodes_one_with_free_cpus_is_chosen() -> None:
     assert placement.choose([busy, free._replace(free={"CPU": 1.0})], ()) == free.id
 
 
-def test_a_process_moves_only_to_room_that_has_lasted(tracker: Nodes) -> None:
+def test_a_process_moves_only_to_capacity_that_has_stayed_free(tracker: Nodes) -> None:
     needs, (plain, gpu) = Needs(reserved={"CPU": 1.0}), mixed("pg")
     tracker.update([plain, gpu])
     for should_leave in (False, True):
@@ -162,7 +162,7 @@ def test_only_the_default_reserves_nothing(num_cpus, is_given, reserved) -> None
     assert Settings(num_cpus=num_cpus, is_num_cpus_given=is_given).reserved_cpus == reserved
 
 
-def test_islands_do_not_all_begin_on_the_same_node() -> None:
+def test_islands_do_not_all_start_on_the_same_node() -> None:
     first = {placement.order(nodes("aaaa"), f"island {i}")[0].id for i in range(50)}
     assert len(first) == 4
 
@@ -180,7 +180,7 @@ def test_a_new_zone_gets_its_share_of_citizens() -> None:
     assert placement.move(nodes("aaba"), homes) is None
 
 
-def test_moving_comes_to_an_end() -> None:
+def test_moving_eventually_stops() -> None:
     """Each move makes the placement better, so citizens do not move in circles."""
     for zones in ("aaaab", "aabbcc", "abc", "aaa", "abcabcabc", "aaaaabbbbb"):
         for citizens in range(1, 8):

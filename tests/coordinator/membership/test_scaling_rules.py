@@ -144,7 +144,7 @@ def test_the_rate_is_an_average_over_the_window() -> None:
         ((3, 5, 1, 20, 10), "calm_s must be at least window_s"),
     ],
 )
-def test_invalid_rules_are_refused(arguments: tuple[Any, ...], says: str) -> None:
+def test_invalid_rules_are_rejected(arguments: tuple[Any, ...], says: str) -> None:
     with pytest.raises(InvalidArgument, match=says):
         Autoscale(*arguments)
 

@@ -187,7 +187,7 @@ def test_the_leader_returns_later_after_each_relapse(play):
     play(script)
 
 
-def test_a_verdict_outlasts_a_pause_of_the_writes_but_not_for_ever(play):
+def test_a_verdict_outlasts_a_pause_of_the_writes_but_not_forever(play):
     async def script(scene):
         scene.paces["c"] = {"sync_s": 0.04}
         await asyncio.sleep(6.0)
@@ -228,7 +228,7 @@ def test_a_slow_citizen_in_the_minority_does_not_fill_the_log(play, monkeypatch)
 
 
 @pytest.mark.parametrize("id", ["a", "b", "c"])
-def test_writes_go_on_without_a_citizen_whose_disk_hangs(play, id):
+def test_writes_continue_without_a_citizen_whose_disk_hangs(play, id):
     async def script(scene):
         hanging = asyncio.ensure_future(scene.hang(id, 10))
         assert await longest_write(scene.router, 4.0) < 3.5
@@ -274,7 +274,7 @@ def test_a_slow_citizen_that_keeps_up_is_not_left_behind(play):
     play(script)
 
 
-def test_five_voters_and_a_constituent_go_on_with_a_slow_leader_and_then_a_hanging_one(play):
+def test_five_voters_and_a_constituent_continue_with_a_slow_leader_and_then_a_hanging_one(play):
     async def script(scene):
         scene.paces["a"] = {"sync_s": 0.04}
         await asyncio.sleep(9.0)

@@ -31,13 +31,13 @@ def quiet() -> Setup:
     return setup
 
 
-def test_at_first_silence_must_last_longest() -> None:
+def test_the_silence_threshold_starts_at_its_maximum() -> None:
     setup = Setup()
     assert setup.observe(WINDOW_S - 0.1) == MOST_S, "nothing is known yet"
     assert setup.observe(WINDOW_S) == LEAST_S
 
 
-def test_a_slow_answer_counts_for_a_whole_window(quiet: Setup) -> None:
+def test_a_slow_response_counts_for_a_whole_window(quiet: Setup) -> None:
     at = WINDOW_S + 1
     quiet.first.calls["call"] = at
     quiet.observe(at + 0.05)
@@ -48,7 +48,7 @@ def test_a_slow_answer_counts_for_a_whole_window(quiet: Setup) -> None:
     assert quiet.observe(3 * WINDOW_S) == LEAST_S
 
 
-def test_a_citizen_that_does_not_answer_is_no_measure_for_others(quiet: Setup) -> None:
+def test_a_citizen_that_does_not_respond_is_no_baseline_for_others(quiet: Setup) -> None:
     at = WINDOW_S + 1
     quiet.first.calls["call"] = at
     quiet.observe(at + 10)

@@ -88,7 +88,7 @@ def test_a_line_that_was_cut_is_opened_again_and_nobody_is_suspected() -> None:
     run(scenario)
 
 
-def test_a_citizen_whose_port_refuses_another_line_is_suspected() -> None:
+def test_a_citizen_whose_port_rejects_another_line_is_suspected() -> None:
     async def scenario(scene: Scene) -> None:
         scene.citizen.close()
         await until_async(lambda: bool(scene.suspected))

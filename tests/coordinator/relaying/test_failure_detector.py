@@ -110,7 +110,7 @@ def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
         runner.run(scenario())
 
 
-def test_a_silent_citizen_is_suspected_if_another_one_answers() -> None:
+def test_a_silent_citizen_is_suspected_if_another_one_responds() -> None:
     async def scenario() -> None:
         setup = Setup("silent", "there", "silent")
         await setup.play(lambda: bool(setup.suspected))
@@ -119,7 +119,7 @@ def test_a_silent_citizen_is_suspected_if_another_one_answers() -> None:
     run(scenario)
 
 
-def test_a_call_may_end_before_its_citizen_is_probed() -> None:
+def test_a_call_may_finish_before_its_citizen_is_probed() -> None:
     async def scenario() -> None:
         setup = Setup("at work", "there")
         await setup.watch._check(setup.first)
@@ -139,7 +139,7 @@ def test_an_unreachable_citizen_is_suspected_if_another_one_is_reachable() -> No
     run(scenario)
 
 
-def test_a_citizen_that_answers_probes_is_not_suspected_but_probed_again() -> None:
+def test_a_citizen_that_responds_to_probes_is_not_suspected_but_probed_again() -> None:
     async def scenario() -> None:
         setup = Setup("there", "there")
         await setup.play(lambda: setup.probed() >= 4)
@@ -148,7 +148,7 @@ def test_a_citizen_that_answers_probes_is_not_suspected_but_probed_again() -> No
     run(scenario)
 
 
-def test_no_citizen_is_suspected_if_none_answers() -> None:
+def test_no_citizen_is_suspected_if_none_responds() -> None:
     async def scenario() -> None:
         setup = Setup("silent", "silent", "silent")
         await setup.play(lambda: setup.probed() >= 3)
@@ -191,7 +191,7 @@ def test_no_citizen_is_suspected_if_the_detector_itself_was_delayed(
     run(scenario)
 
 
-def test_citizens_without_unanswered_calls_are_not_probed() -> None:
+def test_citizens_without_pending_calls_are_not_probed() -> None:
     async def scenario() -> None:
         setup = Setup("silent", "there")
         looking = asyncio.create_task(setup.watch.run())
@@ -234,7 +234,7 @@ def test_a_citizen_is_probed_once_for_all_checks(monkeypatch: pytest.MonkeyPatch
     run(scenario)
 
 
-def test_citizens_without_unanswered_calls_are_probed_first_for_comparison() -> None:
+def test_citizens_without_pending_calls_are_probed_first_for_comparison() -> None:
     async def scenario() -> None:
         setup = Setup("silent", *["silent"] * 48, "there")
         for id in list(setup.members)[1:-1]:
@@ -245,7 +245,7 @@ def test_citizens_without_unanswered_calls_are_probed_first_for_comparison() -> 
     run(scenario)
 
 
-def test_calls_to_a_citizen_that_is_given_up_end_at_once() -> None:
+def test_calls_to_an_abandoned_citizen_fail_immediately() -> None:
     async def scenario() -> None:
         setup = Setup("silent", "there")
         ended: asyncio.Future[Any] = asyncio.get_running_loop().create_future()

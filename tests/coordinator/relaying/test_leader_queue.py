@@ -66,7 +66,7 @@ async def test_repeated_calls_come_before_new_ones(queue: LeaderQueue) -> None:
 
 
 @within_a_loop
-async def test_calls_that_a_former_leader_refuses_go_to_the_next_one(queue: LeaderQueue) -> None:
+async def test_calls_that_a_former_leader_rejects_go_to_the_next_one(queue: LeaderQueue) -> None:
     add(queue, WRITE, b"")
     assert numbers(queue, "a") == [1]
     assert not queue.take_results([CallResult(1, RETRY, "")], "a")
@@ -79,7 +79,7 @@ async def test_calls_that_a_former_leader_refuses_go_to_the_next_one(queue: Lead
 
 
 @within_a_loop
-async def test_a_refused_call_raises_the_reason(queue: LeaderQueue) -> None:
+async def test_a_rejected_call_raises_the_reason(queue: LeaderQueue) -> None:
     future = add(queue, EMIGRATE, "b")
     assert numbers(queue) == [1]
     assert not queue.clients_wait
@@ -109,7 +109,7 @@ async def test_calls_of_clients_time_out_but_changes_of_the_membership_do_not(
 
 
 @within_a_loop
-async def test_a_read_that_the_leader_is_answering_has_a_longer_timeout(
+async def test_a_read_that_the_leader_is_serving_has_a_longer_timeout(
     queue: LeaderQueue,
 ) -> None:
     made, lost = add(queue, READ, b""), add(queue, READ, b"")
@@ -130,7 +130,9 @@ async def test_cancelled_calls_are_not_sent(queue: LeaderQueue) -> None:
 
 
 @within_a_loop
-async def test_a_leader_gets_no_more_entries_than_it_writes_at_once(queue: LeaderQueue) -> None:
+async def test_a_leader_gets_no_more_entries_than_it_writes_in_one_batch(
+    queue: LeaderQueue,
+) -> None:
     add(queue, WRITE, b"x" * (BYTES_PER_ROUND - CALL_BYTES - 1))
     add(queue, WRITE, b"x" * BYTES_PER_ROUND * 2)
     add(queue, WRITE, b"x")
@@ -164,7 +166,7 @@ async def test_a_leader_with_a_full_log_gets_one_entry_at_a_time(queue: LeaderQu
 
 
 @within_a_loop
-async def test_clients_are_refused_at_the_limit_and_taken_when_there_is_room(
+async def test_clients_are_rejected_at_the_limit_and_admitted_when_there_is_space(
     queue: LeaderQueue,
 ) -> None:
     queue = LeaderQueue(limit=2 * CALL_BYTES + 101)
@@ -199,7 +201,7 @@ async def test_a_call_that_waits_at_the_leader_is_not_sent_to_it_again(queue: Le
 
 
 @within_a_loop
-async def test_a_stall_lasts_until_a_write_is_answered_or_none_waits(queue: LeaderQueue) -> None:
+async def test_a_stall_lasts_until_a_write_completes_or_none_is_waiting(queue: LeaderQueue) -> None:
     now = 0.0
     clock: Any = SimpleNamespace(time=lambda: now)
     queue._loop = clock
@@ -220,7 +222,7 @@ async def test_a_stall_lasts_until_a_write_is_answered_or_none_waits(queue: Lead
 
 
 @within_a_loop
-async def test_a_refused_read_has_an_error_that_reaches_the_client(queue: LeaderQueue) -> None:
+async def test_a_rejected_read_has_an_error_that_reaches_the_client(queue: LeaderQueue) -> None:
     read = add(queue, READ, b"a")
     queue.take("a")
     queue.take_results([CallResult(1, REFUSED, "why")], "a")

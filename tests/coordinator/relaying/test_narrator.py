@@ -94,7 +94,7 @@ def test_an_idle_island_has_no_pause(writes_later: bool) -> None:
     play(test)
 
 
-def test_further_pauses_for_the_same_loss_are_recorded_only_if_they_are_longer() -> None:
+def test_later_pauses_for_the_same_loss_are_recorded_only_if_they_are_longer() -> None:
     """The other relay still reaches b, so the voters keep taking it back into the majority."""
 
     async def test(scene: Scene) -> None:

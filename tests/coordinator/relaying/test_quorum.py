@@ -43,7 +43,7 @@ def members(**states: str) -> Any:
     }
 
 
-def test_a_short_lack_of_a_majority_is_not_reported() -> None:
+def test_a_brief_loss_of_the_majority_is_not_reported() -> None:
     quorum, three = Quorum(), government("a", "b", "c")
     gone = members(a="there", b="dead", c="silent")
     assert quorum.check(three, gone, 10.0) is None
@@ -106,7 +106,7 @@ def test_a_waiting_coroutine_is_interrupted_and_may_wait_again() -> None:
     assert asyncio.run(wait()) == 6
 
 
-def test_writes_wait_for_room_only_if_they_would_cost_the_majority() -> None:
+def test_writes_wait_for_space_only_if_they_would_cost_the_majority() -> None:
     three = government("a", "b", "c")
     assert not lack_of_room(three, members(a="full", b="there", c="there", d="full"))
     assert not lack_of_room(three, members(a="there", b="dead", c="dead"))

@@ -58,7 +58,7 @@ async def delivered(router: Router, id: str) -> Any:
     return None if found is LOST else found
 
 
-def test_answers_from_another_cluster_are_ignored() -> None:
+def test_responses_from_another_cluster_are_ignored() -> None:
     async def run() -> None:
         router = Router("island", Settings(), "rome+1-x")
         member = Member("b", Silent())
@@ -75,7 +75,7 @@ def test_answers_from_another_cluster_are_ignored() -> None:
 
 
 @pytest.mark.may_log("a round failed: .*'Denied'")  # the fake answers a turn with nonsense
-def test_a_citizen_that_hangs_gets_few_calls_until_it_answers(
+def test_a_citizen_that_hangs_gets_few_calls_until_it_responds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(
@@ -127,7 +127,7 @@ def test_a_citizen_does_not_count_as_hung_if_only_a_user_s_timeout_is_over() -> 
     asyncio.run(run())
 
 
-def test_a_round_ends_when_the_citizen_does_not_answer() -> None:
+def test_a_round_ends_when_the_citizen_does_not_respond() -> None:
     async def run() -> None:
         router = Router("island", Settings(ping_ms=10, timeout_ms=40))
         router.members["a"] = member = Member("a", Silent())
@@ -139,7 +139,7 @@ def test_a_round_ends_when_the_citizen_does_not_answer() -> None:
 
 
 @pytest.mark.parametrize("suspected", [False, True])
-def test_an_unreachable_citizen_counts_as_hung_until_it_answers(
+def test_an_unreachable_citizen_counts_as_hung_until_it_responds(
     suspected: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failure_handler_module, "MAX_PROBE_INTERVAL_S", 0.01)
@@ -189,7 +189,7 @@ def test_a_suspected_citizen_that_is_dead_is_recognised_as_dead() -> None:
     asyncio.run(run())
 
 
-def test_a_suspected_citizen_counts_as_back_as_soon_as_it_answers_its_probe() -> None:
+def test_a_suspected_citizen_counts_as_back_as_soon_as_it_responds_to_its_probe() -> None:
     async def run() -> None:
         router = Router("island", Settings())
         router.members["b"] = member = Member("b", Silent())
@@ -263,7 +263,7 @@ def test_a_new_government_schedules_the_citizens_that_must_act() -> None:
     asyncio.run(run())
 
 
-def test_a_call_that_has_just_come_does_not_fail_for_lack_of_a_majority() -> None:
+def test_a_call_that_just_arrived_does_not_fail_with_no_quorum() -> None:
     async def run() -> None:
         router = Router("island", Settings())
         router._quorum = SimpleNamespace(check=lambda *_: NoQuorum("two are missing"))
@@ -313,7 +313,7 @@ def test_a_round_takes_the_place_of_the_turn_that_was_scheduled(meanwhile: bool)
     asyncio.run(run())
 
 
-def test_a_leader_that_died_with_the_coordinator_is_reported_at_once(
+def test_a_leader_that_died_with_the_coordinator_is_reported_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The deputy may learn of the death before it learns who leads."""
@@ -331,7 +331,7 @@ def test_a_leader_that_died_with_the_coordinator_is_reported_at_once(
     asyncio.run(run())
 
 
-def test_the_limit_of_a_call_grows_with_its_bytes_and_after_a_timeout() -> None:
+def test_a_calls_timeout_grows_with_its_bytes_and_after_a_timeout() -> None:
     async def run() -> None:
         router = Router("island", Settings(ping_ms=10, timeout_ms=40))
         router.members.update({id: Member(id, Silent()) for id in "ab"})
@@ -345,7 +345,7 @@ def test_the_limit_of_a_call_grows_with_its_bytes_and_after_a_timeout() -> None:
     asyncio.run(run())
 
 
-def test_a_restarted_citizen_is_reported_as_back_only_when_it_answers(
+def test_a_restarted_citizen_is_reported_as_back_only_when_it_responds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def run() -> None:

@@ -48,7 +48,7 @@ def warnings(caplog):
         ("b", "max_runs, which paused runs fill, such as 'ahead' of the actor 'a': "),
     ],
 )
-def test_a_follower_is_told_of_a_later_pause_and_goes_on_after_it(
+def test_a_follower_is_told_of_a_later_pause_and_continues_after_it(
     island, deploy, ahead, caplog, key, reason
 ):
     run = ahead if key is None else island.actors("orders")[key].place.start()

@@ -323,7 +323,7 @@ def test_nothing_fails_for_calls_that_were_applied(
 
 
 @pytest.mark.parametrize(("calls", "waiting"), [(50, 52), (51, 2)])
-def test_kept_calls_take_at_most_half_of_the_room_for_messages(carts, cart, calls, waiting):
+def test_kept_calls_take_at_most_half_of_the_space_for_messages(carts, cart, calls, waiting):
     fill(cart, range(calls))
     cart.checkout.start()
     assert carts.status().waiting == waiting

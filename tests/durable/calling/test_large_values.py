@@ -309,7 +309,7 @@ def test_a_value_that_cannot_be_stored_fails_its_run(start, stores, keys, monkey
         ("async def begin(): child.start(large)\nawait step(begin)", "to_thread"),
     ],
 )
-def test_large_arguments_are_refused_where_nothing_could_keep_them(start, keys, body, advice):
+def test_large_arguments_are_rejected_where_nothing_could_store_them(start, keys, body, advice):
     run = start(f"child, large = context().actors['b'].place, bytes({SIZE})\n{body}")
     with pytest.raises(paxos_ray.TooLarge, match=advice):
         run.result(SOON_S)
@@ -381,7 +381,7 @@ def test_a_replay_says_that_a_value_is_lost(island, start, stores, monkeypatch):
         ("return made", "got = x or context().continue_as_new(await step(child))"),
     ],
 )
-def test_a_run_keeps_the_values_that_it_has_got(island, deploy, keys, child, parent):
+def test_a_run_keeps_the_values_that_it_received(island, deploy, keys, child, parent):
     body = f"""
         me = context().actors.run("a", "r")
         child, receive = context().actors["b"].place, context().receive

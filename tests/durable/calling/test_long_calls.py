@@ -94,7 +94,7 @@ def test_a_message_passes_after_the_kept_calls_and_their_placeholder(rig):
     assert rig.is_at_rest
 
 
-def test_a_call_is_kept_once_and_the_next_message_passes_at_once(rig):
+def test_a_call_is_kept_once_and_the_next_message_passes_immediately(rig):
     rig.call()
     rig.message()
     rig.call()
@@ -131,7 +131,7 @@ def test_a_failed_placeholder_is_repeated_after_a_pause(rig, failing):
     assert [each.last for each in posted(rig)] == [1, 2]
 
 
-def test_no_placeholder_is_posted_for_calls_that_were_answered_meanwhile(rig):
+def test_no_placeholder_is_posted_for_calls_that_completed_meanwhile(rig):
     rig.call()
     rig.message()
     rig.respond(begin_pass(rig), 1)
@@ -139,7 +139,7 @@ def test_no_placeholder_is_posted_for_calls_that_were_answered_meanwhile(rig):
     assert rig.questions == ["post"]
 
 
-def test_a_call_that_is_answered_during_its_placeholder_counts_once(rig):
+def test_a_call_that_completes_during_its_placeholder_counts_once(rig):
     rig.call()
     rig.call()
     rig.message()
@@ -281,7 +281,7 @@ def test_a_crowded_client_parks_the_calls_that_wait_for_runs(rig):
     assert rig.count == 3
 
 
-def test_a_message_after_the_end_of_all_calls_waits_its_own_time(rig):
+def test_a_message_sent_after_all_calls_finish_waits_its_own_time(rig):
     rig.call()
     rig.message()
     probe(rig)

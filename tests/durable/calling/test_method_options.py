@@ -31,7 +31,7 @@ def test_the_signature_lists_each_option(owner):
     assert parameters["timeout_s"].kind is inspect.Parameter.KEYWORD_ONLY
 
 
-def test_an_unknown_option_is_refused(work):
+def test_an_unknown_option_is_rejected(work):
     with pytest.raises(TypeError, match=r"ActorMethod.options\(\) got an unexpected .* 'runid'"):
         work.options(runid="17")
     with pytest.raises(TypeError, match="unexpected keyword argument 'run_id'"):

@@ -96,7 +96,7 @@ def test_a_call_waits_for_a_majority(island, paying, interruptions, call):
     check_paid_once(island, run)
 
 
-def test_a_default_time_limit_does_not_hold_in_a_step(island, paying, interruptions, monkeypatch):
+def test_a_default_timeout_does_not_apply_in_a_step(island, paying, interruptions, monkeypatch):
     run = paying(CALLS["signal"])
     monkeypatch.setattr(waiters, "TIMEOUT_S", type(waiters.TIMEOUT_S)(0))
     with island.without_quorum():
@@ -105,7 +105,7 @@ def test_a_default_time_limit_does_not_hold_in_a_step(island, paying, interrupti
     check_paid_once(island, run)
 
 
-def test_a_time_limit_that_the_step_has_chosen_holds(island, paying):
+def test_a_timeout_chosen_by_the_step_applies(island, paying):
     run = paying("(paid.increment.remote().result(0), note('passed'))")
     with island.without_quorum():
         outside.release("pay")
@@ -132,7 +132,7 @@ def test_repeated_calls_keep_their_order(island, paying, interruptions):
     assert run.result(SOON_S) == list(range(1, 601))
 
 
-def test_a_call_that_its_host_has_got_is_repeated_and_keeps_its_key(island, deploy):
+def test_a_call_that_its_host_received_is_repeated_and_keeps_its_key(island, deploy):
     orders = deploy("""
         if x:
             return await step(hold, "busy")
@@ -179,7 +179,7 @@ def test_a_step_times_out_in_an_outage(island, paying, interruptions, grace_s, s
     assert island.counter("paid").value() == 1
 
 
-def test_a_call_is_not_repeated_after_its_step_has_ended(island, paying):
+def test_a_call_is_not_repeated_after_its_step_has_finished(island, paying):
     run = paying("paid.increment.remote().weight")
     (service,) = island._hosts._services.values()
     with island.without_quorum():
@@ -191,7 +191,7 @@ def test_a_call_is_not_repeated_after_its_step_has_ended(island, paying):
     check_paid_once(island, run)
 
 
-def test_a_late_answer_of_an_ended_session_does_not_count_for_the_next():
+def test_a_late_response_from_a_closed_session_does_not_count_for_the_next():
     calls = LeaderCalls()
     repeated = response.Response()
     repeated.may_repeat = lambda: True

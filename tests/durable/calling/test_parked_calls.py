@@ -66,7 +66,7 @@ def test_actors_have_gates_while_the_calls_fill_the_limit(parked, park):
     assert all(gate.enter(1) for gate in gates.values())
 
 
-def test_a_gate_opens_when_the_calls_of_its_actor_are_answered(parked, park):
+def test_a_gate_opens_when_the_calls_of_its_actor_complete(parked, park):
     park("a", 150)
     (call,) = park("b", 1)
     gate = parked.gates["b"]

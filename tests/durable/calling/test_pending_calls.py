@@ -60,7 +60,7 @@ def test_an_unknown_registration_is_repeated_under_another_id(rig):
     assert sent.request.caller == "caller 2"
 
 
-def test_a_held_island_refuses_calls_and_takes_messages(rig):
+def test_a_held_island_rejects_calls_and_takes_messages(rig):
     call, message = rig.call(), rig.message()
     rig.flush()
     rig.answer("register", error=IslandHeld("held"))
@@ -73,7 +73,7 @@ def test_a_held_island_refuses_calls_and_takes_messages(rig):
 
 
 @pytest.mark.parametrize("question", ["register", "routes"])
-def test_another_error_fails_all_that_is_unanswered(rig, question):
+def test_another_error_fails_all_pending_calls(rig, question):
     finished = []
     calls = [rig.call(on_finished=lambda: finished.append(1)), rig.message(), rig.message(FAR)]
     rig.flush()
@@ -91,7 +91,7 @@ def test_another_error_fails_all_that_is_unanswered(rig, question):
     assert rig.answer("register").arguments == ("caller 2",)
 
 
-def test_routes_without_a_host_are_read_less_and_less_often_until_an_answer(rig):
+def test_routes_without_a_host_are_read_less_and_less_often_until_a_response(rig):
     def pause_s():
         rig.route("")
         rig.flush()
@@ -316,7 +316,7 @@ def test_replies_are_confirmed_soon_if_they_are_large_together(rig, size, is_con
     assert rig.is_at_rest
 
 
-def test_the_next_call_confirms_them_and_the_count_begins_anew(rig):
+def test_the_next_call_confirms_them_and_the_count_starts_again(rig):
     rig.call()
     rig.respond(*rig.connect(), 1, reply=LARGE)
     rig.call()

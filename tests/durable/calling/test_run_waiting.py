@@ -158,7 +158,7 @@ def test_a_watch_is_replaced_when_it_ends_or_its_group_does(island, event, id, w
     asyncio.run(main())
 
 
-def test_a_run_that_ends_before_its_watch_begins_is_noticed(island):
+def test_a_run_that_finishes_before_its_watch_starts_is_noticed(island):
     async def main():
         island.answers["run"] = [record(WAITING), record(FAILED)]
         assert (await island.wait_for_end()).done()
@@ -192,7 +192,7 @@ def test_the_store_learns_of_each_error_that_a_step_takes(island):
 
 
 @pytest.mark.parametrize(("state", "is_for_step"), [(FAILED, False), (COMPLETED, True)])
-def test_it_learns_of_no_other_end(island, state, is_for_step):
+def test_it_is_not_told_when_other_runs_finish(island, state, is_for_step):
     island.answers["run"] = [record(state)]
     asyncio.run(run_waiting.reply_of(island.client, NAME, dependency() if is_for_step else None))
     assert {method for method, *_ in island.asked} <= {"run", "deployment"}
@@ -221,7 +221,7 @@ def test_a_step_has_its_failed_child_retried(island):
         ([record(WAITING, note="a signal")] * 2, False, 0),
     ],
 )
-def test_a_pause_is_reported_once_when_two_answers_show_it(
+def test_a_pause_is_reported_once_when_two_responses_show_it(
     monkeypatch, caplog, runs, is_changed, warnings
 ):
     async def main():

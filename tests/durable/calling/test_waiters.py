@@ -105,7 +105,7 @@ def test_the_level_is_asked_for_only_if_needed_and_gets_a_moment(client):
         asyncio.run(Waiter(client).require(client.level + 1, 0))
 
 
-def test_the_timeout_of_a_method_is_not_taken_for_that_of_the_wait(client):
+def test_a_method_timeout_is_not_mistaken_for_the_waits_timeout(client):
     with pytest.raises(TimeoutError, match="its own"):
         asyncio.run(Waiter(client).result(Response.failed(TimeoutError("its own")), SOON_S))
 
@@ -166,7 +166,7 @@ def test_a_question_outlasts_an_outage_and_no_other_error(client, monkeypatch):
         asyncio.run(port.ask_island(client, QUERY))
 
 
-def test_a_port_answers_under_its_lock_and_then_wakes_its_owner(client):
+def test_a_port_responds_under_its_lock_and_then_wakes_its_owner(client):
     events = []
     lock = threading.Lock()
     island = port.ClientPort(client, lambda: events.append(lock.locked()), lock)
@@ -186,7 +186,7 @@ def test_a_port_answers_under_its_lock_and_then_wakes_its_owner(client):
 
 
 @pytest.mark.parametrize("other", [-1, 1])
-def test_a_forked_child_gets_no_answer(client, monkeypatch, other):
+def test_a_forked_child_gets_no_response(client, monkeypatch, other):
     done = Mock()
     island = port.ClientPort(client, done)
     island.read(QUERY, done)
@@ -196,7 +196,7 @@ def test_a_forked_child_gets_no_answer(client, monkeypatch, other):
     done.assert_not_called()
 
 
-def test_a_closed_client_answers_later_with_its_error(client):
+def test_a_closed_client_responds_later_with_its_error(client):
     events = []
     client.submit.return_value = False
 

@@ -106,7 +106,7 @@ def act_as_release_0_13(monkeypatch):
 
 
 @pytest.mark.parametrize("call", [time_out, cancel, keep_waiting])
-def test_other_requests_are_answered_and_keep_their_order(island, orders, approval, call):
+def test_other_requests_complete_and_keep_their_order(island, orders, approval, call):
     order = orders["a"]
     with ThreadPoolExecutor() as pool:
         call(order.add, pool)
@@ -147,7 +147,7 @@ def test_a_new_host_waits_for_the_calls_while_their_session_lasts(
     assert orders["a"].read(timeout_s=SOON_S) == [0, 1, 2, 3, 4]
 
 
-def test_a_forced_deletion_ends_the_calls_that_messages_have_passed(orders, approval):
+def test_a_forced_deletion_fails_the_calls_that_messages_have_passed(orders, approval):
     call = orders["a"].add.remote("call")
     orders["a"].add.send.remote("message").result(SOON_S)
     orders.delete("a", force=True)

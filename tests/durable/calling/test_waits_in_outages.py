@@ -25,7 +25,7 @@ await step({}, child)
 """
 
 
-def test_the_time_limit_of_a_wait_for_a_run_holds(island, start, monkeypatch):
+def test_the_timeout_of_a_wait_for_a_run_applies(island, start, monkeypatch):
     monkeypatch.setattr(run_waits, "ANSWER_S", 0)
     run = start(WAITS.format("blocks"))
     outside.wait("wait")

@@ -62,7 +62,7 @@ def release(program):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_stored_calls_do_not_begin(island, release, kind):
+def test_stored_calls_do_not_start(island, release, kind):
     old = release("dry", kind)
     shops = island.actors("shops", old.Shop, hosts=1, attempts=1)
     shops["planned"].plan()
@@ -91,7 +91,7 @@ def test_stored_calls_do_not_begin(island, release, kind):
     assert outside.notes == []
 
 
-def test_a_run_that_waits_for_its_limit_does_not_begin(island, release):
+def test_a_run_that_waits_for_its_limit_does_not_start(island, release):
     old = release("dry")
     shops = island.actors("shops", old.Shop, hosts=1, max_runs=1)
     reaches(first := shops["a"].occupy.start(), "waiting")
@@ -105,7 +105,7 @@ def test_a_run_that_waits_for_its_limit_does_not_begin(island, release):
     assert outside.notes == []
 
 
-def test_a_call_of_an_old_program_is_refused(island, release):
+def test_a_call_from_an_old_program_is_rejected(island, release):
     shops = island.actors("shops", release("dry_run").Shop, hosts=1)
     with pytest.raises(InvalidArguments, match=RENAMED):
         shops["a"].clean(release("dry").make())
@@ -135,7 +135,7 @@ def test_an_open_run_pauses_and_can_be_pinned(island, release, monkeypatch, sour
 
 
 @pytest.mark.parametrize("change", ["hosts", "settings", "code"])
-def test_a_run_that_an_earlier_release_has_given_new_code_goes_on(
+def test_a_run_continues_after_an_earlier_release_gave_it_new_code(
     island, release, monkeypatch, change
 ):
     with monkeypatch.context() as earlier:

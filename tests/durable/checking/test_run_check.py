@@ -189,7 +189,7 @@ def test_the_replay_gets_the_collections_as_the_migration_has_left_them(
     assert check_and_deploy(island, new.Order, migrate=new.migrate) == set()
 
 
-def test_paused_runs_are_checked_with_the_mended_and_the_earlier_code(
+def test_paused_runs_are_checked_with_the_fixed_and_the_earlier_code(
     island: Any, orders: Any, program: Program, caplog: pytest.LogCaptureFixture
 ) -> None:
     broken = SHOP.replace('"reserve"', '"hold"')
@@ -208,7 +208,7 @@ def test_a_migration_that_is_still_due_is_applied_too(
     assert check_and_deploy(island, program(f"{SHOP}    version = 3").Order) == PRICED
 
 
-def test_a_migration_is_held_to_the_new_limit_of_states(orders: Any, program: Program) -> None:
+def test_a_migration_must_meet_the_new_state_size_limit(orders: Any, program: Program) -> None:
     new = program(f"{SHOP}    version = 2\ndef migrate(order): order.text = 'a' * 2_000")
     check = check_runs(orders, new.Order, migrate=new.migrate, state_bytes=1_000)
     assert {run.key for run in check.problems if "TooLarge" in (run.error or "")} == ALL
@@ -224,7 +224,7 @@ def test_a_migration_is_held_to_the_new_limit_of_states(orders: Any, program: Pr
         "context().actors.run('place 0', 'any').retry()",
     ],
 )
-def test_the_calls_of_a_migration_are_refused_even_if_it_catches_the_error(
+def test_the_calls_of_a_migration_are_rejected_even_if_it_catches_the_error(
     island: Any, orders: Any, program: Program, call: str
 ) -> None:
     new = program(
@@ -324,7 +324,7 @@ def test_failed_runs_are_left_out(island: Any, program: Program) -> None:
 
 
 @pytest.mark.parametrize("argument", ["'fit'", "'other'"])
-def test_a_detached_step_is_neither_begun_nor_stopped(
+def test_a_detached_step_is_neither_started_nor_stopped(
     island: Any, program: Program, argument: str
 ) -> None:
     source = """
@@ -538,7 +538,7 @@ def test_progress_is_shown(orders: Any, program: Program, monkeypatch: pytest.Mo
     assert shown[-1] == "runs of 'orders': 6 of 6 checked, 3 could not continue"
 
 
-def test_bad_input_is_refused(island: Any, orders: Any, program: Program) -> None:
+def test_bad_input_is_rejected(island: Any, orders: Any, program: Program) -> None:
     cls = program(SHOP).Order
     wrong: list[dict[str, Any]] = [
         *({"timeout_s": 0}, {"timeout_s": "long"}, {"migrate": 1}, {"correction": True}),

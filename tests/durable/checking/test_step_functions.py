@@ -126,7 +126,7 @@ def test_a_function_can_change_and_move_in_turn(island, release, any_journal):
     assert "sms.send" in error_with(island, run, new, migrate=sys.modules["shop"].migrate)
 
 
-def test_a_moved_function_can_import_what_was_beside_it(island, release):
+def test_a_moved_function_can_import_what_was_next_to_it(island, release):
     run = begin(island, release("emails", "mail"))
     moved = release("letters", "mail", more="from emails import CHANNEL")
     assert not error_with(island, run, moved)

@@ -477,7 +477,7 @@ def test_a_variable_of_the_hosts_that_is_read_at_import_is_pointed_out(
     assert ["the variable DATABASE" in text for text in warnings(caplog)] == [True] * is_early
 
 
-def test_a_decimal_context_that_hosts_lack_is_pointed_out(
+def test_a_decimal_context_that_is_missing_on_hosts_is_reported(
     island: LocalIsland, program: Program, caplog: pytest.LogCaptureFixture
 ) -> None:
     module = program(cart=CART.format("from decimal import Decimal", "", "return Decimal(1) / 3"))
@@ -516,7 +516,7 @@ def test_a_host_warns_of_two_versions_of_a_class_that_is_not_deployed(
 MONEY = "import dataclasses\n@dataclasses.dataclass({})\nclass Money: {}"
 
 
-def test_a_migration_can_replace_a_value_that_lacks_a_field(
+def test_a_migration_can_replace_a_value_that_is_missing_a_field(
     island: LocalIsland, program: Program
 ) -> None:
     old = program(cart=CART.format(MONEY.format("", "dollars: int"), "", "pass"))

@@ -56,7 +56,7 @@ def balances(accounts):
 
 
 @pytest.mark.parametrize("release", [2, 3])
-def test_a_reworded_migration_is_refused_unless_it_is_a_correction(deploy, accounts, release):
+def test_a_reworded_migration_is_rejected_unless_it_is_a_correction(deploy, accounts, release):
     assert deploy(2, "to_cents")["busy"].read() == 500
     version = accounts.status().version
     with pytest.raises(paxos_ray.MigrationChanged, match=r"to_cents.*another name.*correction=T"):
@@ -163,7 +163,7 @@ def test_bound_values_are_a_migrations_own_code(deploy, accounts, make):
         {"correction": True},
     ],
 )
-def test_bad_migrations_are_refused(deploy, options):
+def test_bad_migrations_are_rejected(deploy, options):
     with pytest.raises(paxos_ray.InvalidArgument):
         deploy(1, **options)
 
@@ -174,11 +174,11 @@ def test_the_writers_follow_the_pickle():
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_drawn_releases_agree_with_the_ledger(seed):
+def test_random_releases_agree_with_the_ledger(seed):
     drawn_releases.check(seed)
 
 
-def test_an_unknown_migration_before_a_known_one_is_refused(deploy):
+def test_an_unknown_migration_before_a_known_one_is_rejected(deploy):
     deploy(3, "add_bonus")["busy"].set(balance=501)
     with pytest.raises(paxos_ray.MigrationChanged, match=r"to_cents.*before add_bonus"):
         deploy(4, "to_cents", "add_bonus")
@@ -212,7 +212,7 @@ def test_a_correction_can_be_taken_back(deploy, accounts, caplog, release, downg
     assert accounts["idle"].read() == 500
 
 
-def test_a_constant_that_was_mended_before_the_failure_counts_after_it(deploy, accounts):
+def test_a_constant_that_was_fixed_before_the_failure_counts_after_it(deploy, accounts):
     deploy(2, "to_cents", cents=None)
     with pytest.raises(paxos_ray.MigrationFailed):
         deploy(3, "to_cents")["busy"].read()

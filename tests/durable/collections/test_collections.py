@@ -341,7 +341,7 @@ def test_a_cancelled_migration_has_not_failed(deploy, chat):
     assert chats.status().failed_migrations == ()
 
 
-def test_a_class_that_is_made_anew_is_stored_once(chats, chat):
+def test_a_class_that_is_recreated_is_stored_once(chats, chat):
     def size():
         chat.do("self.users[0] = type('Row', (), {'__module__': 'chats'})()")
         return chats.inspect("ann").collections["users"].size_bytes
@@ -374,6 +374,6 @@ def test_an_object_that_is_stored_as_two_items_warns(chat, caplog):
     assert "the same list is stored as several items" in caplog.text
 
 
-def test_text_and_equal_keys_are_as_for_plain_values():
+def test_the_repr_and_equal_keys_match_plain_values():
     assert f"{DurableList(range(200))}" == f"{list(range(200))}"
     assert list(map(DurableDict({1: "a"}).get, (1.0, True, 1.5, "1"))) == ["a", "a", None, None]

@@ -148,12 +148,12 @@ def test_the_next_times(case):
         ("0," * 300 + "0 * * * *", "500 characters"),
     ],
 )
-def test_a_wrong_expression_is_refused(expression, why):
+def test_an_invalid_expression_is_rejected(expression, why):
     with pytest.raises(InvalidArgument, match=why):
         Cron.of(expression, "UTC").next_ms(0)
 
 
-def test_an_expression_that_matches_only_skipped_hours_is_refused():
+def test_an_expression_that_matches_only_skipped_hours_is_rejected():
     with pytest.raises(InvalidArgument, match="never matches"):
         Cron.of("*/30 2 * 3 0L", BERLIN).next_ms(20_000 * DAY_MS)
 
@@ -174,7 +174,7 @@ def test_an_expression_that_matches_only_skipped_hours_is_refused():
     ],
     ids=ascii,
 )
-def test_a_wrong_zone_is_refused(zone):
+def test_an_invalid_zone_is_rejected(zone):
     with pytest.raises(InvalidArgument, match="Europe/Berlin"):
         Cron.of("* * * * *", zone).next_ms(0)
 

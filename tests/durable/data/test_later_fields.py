@@ -23,7 +23,7 @@ class Earlier:
 
 
 @pytest.mark.parametrize("cls", FIELDS_IN_0_11)
-def test_the_fields_that_a_pickle_lacks_get_their_defaults(cls):
+def test_fields_missing_from_a_pickle_get_their_defaults(cls):
     values = list(range(FIELDS_IN_0_11[cls]))
     assert len(values) < len(fields(cls))
     loaded = pickle.loads(pickle.dumps(Earlier(cls, values)))

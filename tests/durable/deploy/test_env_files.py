@@ -83,7 +83,7 @@ def test_missing_values_come_from_this_process_or_are_warned_of(read, monkeypatc
     ],
     ids=range(8),
 )
-def test_a_wrong_file_is_refused_without_showing_it(read, content, says):
+def test_an_invalid_file_is_rejected_without_showing_it(read, content, says):
     with pytest.raises(InvalidArgument, match=says) as refusal:
         read(content)
     assert "hunter2" not in str(refusal.value)
@@ -113,7 +113,7 @@ def test_a_wrong_option_changes_nothing(env_file, says):
             island.actors("tills", env_file=env_file)
 
 
-def test_a_test_island_sets_the_variables_until_it_ends(tmp_path, monkeypatch):
+def test_a_test_island_sets_the_variables_until_it_stops(tmp_path, monkeypatch):
     monkeypatch.setenv("TILL_USER", "bob")
     (tmp_path / ".env").write_text(TEXT, "utf-8")
     with testing.island() as island:

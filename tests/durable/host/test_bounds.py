@@ -190,7 +190,7 @@ def test_a_method_can_be_named_by_an_enum(island, nodes):
     assert getattr(nodes["sum"], Event.ADD)() == 4
 
 
-def test_a_message_that_the_store_would_refuse_fails_alone(island, nodes):
+def test_a_message_that_the_store_would_reject_fails_alone(island, nodes):
     hosts = nodes.status().hosts
     nodes[1].send_nested(49)
     with pytest.raises(paxos_ray.InvalidArgument, match="nested"):
@@ -223,13 +223,13 @@ def test_handlers_can_branch_out_within_a_limit(island, monkeypatch, spare):
     assert bool(nodes.dead()) == (not spare)
 
 
-def test_a_large_exception_arrives_as_its_text(nodes):
+def test_a_large_exception_arrives_as_its_message(nodes):
     with pytest.raises(paxos_ray.OperationFailed, match="ValueError: with data"):
         nodes[1].explode(20 << 20)
 
 
 @pytest.mark.parametrize(("level", "dead"), [(LEVEL, 5), (LEVEL + 1, 30)])
-def test_a_timer_that_always_fails_leaves_room(island, monkeypatch, level, dead):
+def test_a_timer_that_always_fails_leaves_space(island, monkeypatch, level, dead):
     monkeypatch.setattr(Feature, "LONG_TURNS", level)
     nodes = island.actors("nodes", Node, hosts=1, max_waiting=10, attempts=1)
     nodes[1].keep_failing()
@@ -247,7 +247,7 @@ def test_waiting_coroutines_take_no_files(nodes):
     assert sorted(call.result(60) for call in calls) == list(range(1, 101))
 
 
-def test_a_caller_gets_an_answer_from_a_host_that_is_always_late():
+def test_a_caller_gets_a_response_from_a_host_that_is_always_late():
     events = []
     now = 0
     response = Response()
@@ -270,7 +270,7 @@ def test_a_caller_gets_an_answer_from_a_host_that_is_always_late():
     assert response.done()
 
 
-def test_long_turns_do_not_take_the_room_of_nested_calls(few_threads, nodes):
+def test_long_turns_do_not_take_the_capacity_for_nested_calls(few_threads, nodes):
     for key in range(7):
         nodes[f"long {key}"].block.send()
     until(lambda: [each.running for each in nodes.activity().values()] == [7])

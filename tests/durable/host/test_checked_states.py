@@ -102,7 +102,7 @@ def test_a_hidden_item_is_not_overwritten(monkeypatch):
     assert hidden[0].keys
 
 
-def test_a_run_does_not_go_on_without_a_hidden_entry(monkeypatch):
+def test_a_run_does_not_continue_without_a_hidden_entry(monkeypatch):
     def hide(page):
         return page._replace(rows=page.rows[:1] + page.rows[2:])
 

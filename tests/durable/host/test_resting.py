@@ -69,7 +69,7 @@ def test_an_idle_actor_is_evicted(resting):
     until(lambda: not any(slot.actors for slot in list(service.host.slots.values())))
 
 
-def test_a_host_ends_with_its_client(resting):
+def test_a_host_stops_with_its_client(resting):
     _, service = resting()
     service._client.close(paxos_ray.IslandShutDown("it has ended"))
     until(lambda: not service._has_joined)

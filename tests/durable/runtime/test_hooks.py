@@ -217,12 +217,12 @@ async def asynchronous():
         ({"shared_loop": "yes"}, "True or False"),
     ],
 )
-def test_wrong_options_are_refused_at_once(options, text):
+def test_invalid_options_are_rejected_immediately(options, text):
     with pytest.raises(InvalidClass, match=text):
         hosted(**options)
 
 
-def test_the_mark_belongs_below_that_of_ray(island):
+def test_the_decorator_belongs_below_rays_decorator(island):
     class Plain:
         async def thread(self):
             return threading.current_thread().name

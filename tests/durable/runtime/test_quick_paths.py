@@ -107,7 +107,7 @@ def start_without_ticks(local, monkeypatch, method):
     return run
 
 
-def test_steps_in_a_row_wait_for_no_tick_beside_many_that_take_long(local, monkeypatch):
+def test_steps_in_sequence_wait_for_no_tick_alongside_many_slow_ones(local, monkeypatch):
     run = start_without_ticks(local, monkeypatch, "chain")
 
     assert run.result(timeout_s=PATIENCE_S) == 3

@@ -94,7 +94,7 @@ def test_the_rest_of_a_batch_does_not_run_in_a_closed_host(monkeypatch):
     asyncio.run(main())
 
 
-def test_a_turn_that_ends_just_after_a_look_at_the_queue_is_reported():
+def test_a_turn_that_finishes_just_after_a_queue_check_is_reported():
     class Late(deque):
         def __bool__(self):
             has_any = len(self) > 0

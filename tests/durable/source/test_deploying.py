@@ -280,7 +280,7 @@ def test_states_and_runs_get_the_new_classes(island, project, ways):
     assert through_a_kill(island, run) == (True, 2)
 
 
-def test_a_group_goes_back_to_the_script_that_began_it(island, project, monkeypatch):
+def test_a_group_goes_back_to_the_script_that_started_it(island, project, monkeypatch):
     monkeypatch.setitem(sys.modules, "__main__", script := ModuleType("__main__"))
     exec(CART.format("small", "large", 1), vars(script))
     assert island.actors("carts", script.Cart)[1].read() == 1

@@ -61,7 +61,7 @@ def test_the_files_the_class_and_the_arguments_make_the_fingerprint(shop):
     assert len(different) == 6
 
 
-def test_the_fingerprint_is_that_of_earlier_releases(shop):
+def test_the_fingerprint_matches_earlier_releases(shop):
     code = describe_source(shop.Order, (1, shop.Tariff), {"a": shop.rate}, Source(), FILES)
     assert code["fingerprint"] == "36176fd25fce186ea735a15f023d3b42"
     assert code["outlines"] == ["482290e5a6187417485ada6a2ab7988d"]
@@ -82,7 +82,7 @@ def test_a_default_that_no_file_has_is_not_stored(shop):
     assert defaults == {"unit": "cents", "coded": b"cents", "count": 3}
 
 
-def test_bad_arguments_and_a_shared_class_are_refused(shop):
+def test_bad_arguments_and_a_shared_class_are_rejected(shop):
     with pytest.raises(InvalidClass, match="arguments of Order cannot be pickled: TypeError"):
         fingerprint(shop.Order, threading.Lock())
     with pytest.raises(TooLarge):

@@ -91,7 +91,7 @@ def test_metadata_is_only_deployed_if_it_is_read_and_not_excluded(project):
     assert metadata(project, {"shop/__init__.py": "from importlib import util, metadata"})
 
 
-def test_a_child_process_has_the_deployed_version_and_not_that_of_its_directory(project):
+def test_a_child_process_imports_the_deployed_version_and_not_the_one_in_its_directory(project):
     files = select_files(project.release(orders() | installed("1.0")).Order, Source())
     folder = unpacked(files.digest, lambda: files)
     project.write(installed("2.0"))

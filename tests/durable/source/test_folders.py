@@ -70,12 +70,12 @@ def test_a_bad_name_leaves_nothing_behind(tmp_path, name):
     assert not list(tmp_path.iterdir())
 
 
-def test_other_files_than_those_of_the_digest_are_refused(tmp_path):
+def test_files_that_do_not_match_the_digest_are_rejected(tmp_path):
     with pytest.raises(StorageError, match="damaged"):
         unpacked(FILES.digest, lambda: OTHER, tmp_path)
 
 
-def test_many_users_come_and_go_at_once(tmp_path):
+def test_many_users_come_and_go_concurrently(tmp_path):
     def is_complete(files):
         return contents_of(unpack(tmp_path, files)) == files.contents
 

@@ -61,7 +61,7 @@ def test_no_database_is_created_among_the_temporary_files(opening, tmp_path):
     assert (tmp_path / "data").exists()
 
 
-def test_a_warning_names_the_settings_that_hosts_lack(tmp_path, monkeypatch, caplog):
+def test_a_warning_names_the_settings_that_are_missing_on_hosts(tmp_path, monkeypatch, caplog):
     monkeypatch.chdir(tmp_path)
     (tmp_path / ".env").write_text("\ufeffMODEL=big\r\n# OLD=1\nexport KEY = sk-1\nURL=x")
     warn_of_dotenv("orders", ["URL"])
@@ -71,7 +71,7 @@ def test_a_warning_names_the_settings_that_hosts_lack(tmp_path, monkeypatch, cap
 
 
 @pytest.mark.parametrize("path", ["str(path).encode()", "f'file:{path}'.replace('-', '%2D')"])
-def test_a_temporary_database_is_refused_in_any_spelling(path):
+def test_a_temporary_database_is_rejected_in_any_spelling(path):
     top = "import pathlib, sqlite3\npath = pathlib.Path(__file__).with_name('new.db')"
     with pytest.raises(sqlite3.OperationalError, match=r"^the database new\.db would"):
         import_beside(f"{top}\nsqlite3.dbapi2.connect({path}, uri=True)")

@@ -47,7 +47,7 @@ def test_settings_are_named_and_a_key_is_left_out(select, caplog):
         ({"exclude": ["local_settings.py", "*.json"]}, False),
     ],
 )
-def test_include_and_exclude_end_the_warnings(select, caplog, options, is_deployed):
+def test_include_and_exclude_silence_the_warnings(select, caplog, options, is_deployed):
     deployed, _ = select(PROJECT, **options)
     assert not caplog.text
     assert ("shop/service-account.json" in deployed) is is_deployed
@@ -89,7 +89,7 @@ def test_a_key_is_known_by_its_content(select, name, content, is_key):
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="it is compared with git")
-def test_the_rules_are_those_of_git(select, project):
+def test_the_rules_match_git(select, project):
     rules = {
         ".gitignore": "\ufeff*.json\n!keep.json\n/top.txt\nout/\n!out/a.txt\n!\nb\\\n# c.txt\n"
         "shop/all/**\n!shop/all/a.txt\nshop/media/*\n!shop/media/a.txt\n",
@@ -110,7 +110,7 @@ def test_the_rules_are_those_of_git(select, project):
     assert len(named) > 10
 
 
-def test_the_rules_end_with_the_repository(select, project):
+def test_the_rules_stop_at_the_repository(select, project):
     (project.folder.parent / ".gitignore").write_text("*.txt")
     assert select({"shop/a.txt": ""})[1] == ["shop/a.txt"]
     assert select({".git": "gitdir: elsewhere"})[1] == []

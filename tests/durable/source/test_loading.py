@@ -28,7 +28,7 @@ def load(top=""):
     return import_class(CLIENT, "orders", record)
 
 
-def test_only_other_files_than_the_main_versions_are_imported_beside_it():
+def test_only_files_that_differ_from_the_main_version_are_imported_alongside_it():
     record, _folder = stored(depot())
     loading.install(None, "orders", record)
     application, cls = load()

@@ -24,6 +24,6 @@ def test_a_set_is_sorted(kind):
 
 @pytest.mark.parametrize("option", ["include", "exclude", "shared"])
 @pytest.mark.parametrize("value", ["", "a\0", b"a", 1, [["a"]], ".", "/a", "a/../b", "a\\b"])
-def test_a_bad_value_is_refused_with_its_option(option, value):
+def test_a_bad_value_is_rejected_with_its_option(option, value):
     with pytest.raises(InvalidArgument, match=f"^{option} "):
         Source(**{option: value})

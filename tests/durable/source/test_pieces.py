@@ -36,14 +36,14 @@ def test_a_file_is_cut_into_pieces_and_joined_again(size, children):
     assert (read, list(read.contents)) == (files, ["a\udcff", "b", "data"])
 
 
-def test_the_digest_is_that_of_earlier_releases_in_any_order():
+def test_the_digest_matches_earlier_releases_in_any_order():
     contents = {f"shop/{number}.py": b"%d" % number for number in range(99)}
     contents["large"] = bytes(PIECE_BYTES + 1)
     digests = {SourceFiles(dict(order(contents.items()))).digest for order in (list, reversed)}
     assert digests == {"3f743403d172c6d514e298958c7b3dbd46ce76d9069233a5036306c6822584bf"}
 
 
-def test_a_later_format_is_refused():
+def test_a_later_format_is_rejected():
     with pytest.raises(UpgradeNeeded):
         read_listings(reader({"root": Piece(b"", b"source 2")}), "root")
 

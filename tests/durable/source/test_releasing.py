@@ -82,7 +82,9 @@ def test_changed_templates_that_reach_pinned_runs_are_named(release, caplog, sha
     assert [warning in message for message in caplog.messages] == [True] * bool(warning)
 
 
-def test_code_that_has_lacked_its_metadata_gets_it_for_good(island, release, project, monkeypatch):
+def test_code_that_was_missing_its_metadata_gets_it_permanently(
+    island, release, project, monkeypatch
+):
     with monkeypatch.context() as patch:
         patch.setattr(selection, "metadata_files", lambda *_: {})
         release(orders() | VERSIONED)

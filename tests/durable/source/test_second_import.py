@@ -60,7 +60,7 @@ def test_a_failure_of_the_first_import_is_only_a_warning(reports, caplog, report
 
 
 @pytest.mark.parametrize(("limit_s", "shown"), [(None, 600), (0.5, 0.5), (float("inf"), 86_400)])
-def test_the_trial_has_a_time_limit(reports, limit_s, shown):
+def test_the_trial_has_a_timeout(reports, limit_s, shown):
     reports.append(None)
     with pytest.raises(TimedOut, match=f"more than {shown} s"):
         check_second_import(RECORD, FILES, limit_s)

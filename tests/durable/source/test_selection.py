@@ -176,7 +176,7 @@ def test_a_class_can_be_in_a_top_level_module(root, name):
         ({"shared": "kiosk.order"}, "not a module in the deployed"),
     ],
 )
-def test_bad_options_are_refused(root, options, message):
+def test_bad_options_are_rejected(root, options, message):
     with pytest.raises(InvalidArgument, match=message):
         select(**options)
 
@@ -197,7 +197,7 @@ def test_some_classes_have_no_source(members, message):
         select_files(cls, Source())
 
 
-def test_an_archive_is_refused(root, tmp_path, monkeypatch):
+def test_an_archive_is_rejected(root, tmp_path, monkeypatch):
     write(tmp_path, {"zipped/kiosk_a.py": ORDERS, "src/kiosk/a.py": "import kiosk_a"})
     monkeypatch.syspath_prepend(shutil.make_archive(tmp_path / "a", "zip", tmp_path / "zipped"))
     for module in ("kiosk_a", "kiosk.orders"):
@@ -206,7 +206,7 @@ def test_an_archive_is_refused(root, tmp_path, monkeypatch):
     assert added(exclude="kiosk_a") == {"kiosk/a.py"}
 
 
-def test_too_much_is_refused_before_it_is_read(root, monkeypatch):
+def test_too_much_source_is_rejected_before_it_is_read(root, monkeypatch):
     write(root, {"kiosk/weights": ""})
     os.truncate(root / "kiosk/weights", 65 << 20)
     unread = mock.patch.object(Path, "read_bytes", pytest.fail)
@@ -220,7 +220,7 @@ def test_too_much_is_refused_before_it_is_read(root, monkeypatch):
 
 @pytest.mark.parametrize("module", ["orders", "other"])
 @pytest.mark.parametrize("old", ['"charged"', '"total"', "100"])
-def test_a_file_that_is_newer_than_its_module_is_refused(root, monkeypatch, module, old):
+def test_a_file_that_is_newer_than_its_module_is_rejected(root, monkeypatch, module, old):
     monkeypatch.setattr(sys, "dont_write_bytecode", old != "100")  # only a cache has the variables
     write(root, {"kiosk/other.py": ORDERS})
     imported = importlib.import_module(f"kiosk.{module}")
@@ -231,7 +231,7 @@ def test_a_file_that_is_newer_than_its_module_is_refused(root, monkeypatch, modu
     assert not added(exclude="other.py")
 
 
-def test_a_class_from_before_a_new_import_is_refused(root):
+def test_a_class_from_before_a_new_import_is_rejected(root):
     old = importlib.import_module("kiosk.orders").Order
     write(root, {"kiosk/orders.py": ORDERS.replace('"total"', "25")})
     forget()
@@ -294,7 +294,7 @@ def test_a_class_of_python_has_no_source():
         select_files(mock.Mock, Source())
 
 
-def test_a_class_in_a_folder_that_is_left_out_is_refused(root):
+def test_a_class_in_a_folder_that_is_left_out_is_rejected(root):
     write(root, {"kiosk/env/pyvenv.cfg": "", "kiosk/env/orders.py": ORDERS})
     with pytest.raises(InvalidClass, match=r"kiosk/env/orders\.py is in a virtual environment"):
         select("kiosk.env.orders")
@@ -379,14 +379,14 @@ def test_only_a_pattern_without_a_slash_excludes_at_any_depth(root, pattern, lef
     assert added(exclude=pattern) == {f"kiosk/{name}" for name in left.split()}
 
 
-def test_a_package_beside_that_of_the_class_is_found_without_the_path(root):
+def test_a_package_next_to_the_package_of_the_class_is_found_without_the_path(root):
     write(root, {"kiosk/late.py": "import kiosk_a, __main__", "kiosk_a.py": "", "__main__.py": ""})
     importlib.import_module("kiosk.orders")
     sys.path.remove(str(root))
     assert added() == {"kiosk/late.py", "kiosk_a.py"}
 
 
-def test_a_finder_that_refuses_a_name_is_skipped(root, tmp_path, monkeypatch):
+def test_a_finder_that_rejects_a_name_is_skipped(root, tmp_path, monkeypatch):
     write(tmp_path, {"src/kiosk/late.py": "import kiosk_a", "other/kiosk_a.py": ""})
     monkeypatch.syspath_prepend(tmp_path / "other")
     cls = importlib.import_module("kiosk.orders").Order

@@ -59,7 +59,7 @@ def test_a_release_sends_and_stores_little_more_than_its_change(store):
     assert store.ask("summary")["size"] - before < 4_000
 
 
-def test_a_run_keeps_its_files_until_it_ends(store):
+def test_a_run_keeps_its_files_until_it_finishes(store):
     def set_state(state):
         host, epoch = store.fetch("epoch", SLOT)
         run = RunRow(SLOT, KEY, "id", "add", state, entries=(b"start",)).plain()
@@ -115,7 +115,7 @@ def test_an_abandoned_upload_makes_no_group_and_is_dropped(store):
     assert not replica.objects()
 
 
-def test_a_deployment_is_refused_if_files_were_freed_since_its_upload(store):
+def test_a_deployment_is_rejected_if_files_were_freed_since_its_upload(store):
     store.release(ONE, 0)
     store.deploy(1, 1)
     store.upload(TWO)
@@ -180,7 +180,7 @@ def test_an_earlier_level_knows_nothing_of_sources():
     assert store.deploy_files(ONE, 0) == 1
 
 
-def test_a_malformed_upload_is_refused(store):
+def test_a_malformed_upload_is_rejected(store):
     with pytest.raises(InvalidArguments):
         store.client.write((REGISTRY, "upload", (NAME, [("digest", b"", b""), (1, 2, 3)])))
     assert "uploads" not in store.shop.replica.snapshot()

@@ -113,7 +113,7 @@ def test_each_module_belongs_to_its_version(install):
     assert [version_of_module(name) for name in ("json", None, "_paxos_ray_0.a")] == [None] * 3
 
 
-def test_the_calling_version_is_that_of_the_step_or_else_of_the_innermost_code(install):
+def test_the_calling_version_comes_from_the_step_or_else_the_innermost_code(install):
     imports = {"models": f"import depot.tools\n{CALL}", "tools": CALL}
     main = install(depot(1, **imports), "depot.models")
     earlier = beside(depot(2, **imports), "depot.models")

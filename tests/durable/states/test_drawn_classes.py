@@ -10,5 +10,5 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("seed", range(len(TRAITS)))
-def test_a_drawn_class_keeps_its_meaning(seed: int) -> None:
+def test_a_random_class_keeps_its_meaning(seed: int) -> None:
     check(seed)

@@ -29,7 +29,7 @@ class Ticker:
 
 @pytest.mark.parametrize("body", ["return", "raise Declined"])
 @pytest.mark.parametrize("kept", [0, 2], ids=["full island", "many signals"])
-def test_signals_do_not_pile_up_in_a_run_that_has_ended(island, start, monkeypatch, body, kept):
+def test_signals_do_not_pile_up_in_a_finished_run(island, start, monkeypatch, body, kept):
     run = start(body)
     island.advance(0)
     island.actors("tickers", Ticker, hosts=1)["t"].begin(run)
@@ -81,7 +81,7 @@ def test_each_replay_gives_the_method_the_same_late_result():
     assert History(map(Entry.pack, read + added)).entries[-1] == used
 
 
-def test_late_results_count_towards_the_limit_of_the_journal(island, start, monkeypatch):
+def test_late_results_count_toward_the_journal_limit(island, start, monkeypatch):
     monkeypatch.setattr(activations, "MAX_RUN_BYTES", LARGE)
     run = start(f"""
         def fetch():

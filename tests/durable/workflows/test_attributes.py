@@ -189,7 +189,7 @@ def test_enums_and_numpys_values_count_as_plain_ones(jobs):
         ({"tags": {str(number): "" for number in range(17)}}, "at most 16"),
     ],
 )
-def test_bad_options_are_refused(jobs, options, text):
+def test_bad_options_are_rejected(jobs, options, text):
     with pytest.raises(paxos_ray.InvalidArgument, match=text):
         jobs["a"].leaf.options(**options)
 

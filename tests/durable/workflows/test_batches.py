@@ -75,7 +75,7 @@ def test_starts_have_their_options_and_keep_their_order(jobs):
     assert (status.tenant, status.priority, status.tags) == ("acme", 3, {"batch": "1"})
 
 
-def test_unanswered_starts_are_bounded(island, jobs):
+def test_pending_starts_are_bounded(island, jobs):
     add = jobs[0].add
     add.start("").result(SOON_S)
     flow_control = jobs._client.flow_control

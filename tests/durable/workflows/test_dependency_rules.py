@@ -271,7 +271,9 @@ def test_an_erasure_ends_the_wait(hotels, begin, way, expected):
 @pytest.mark.parametrize(
     "ending", ["failed", *(pytest.param(each, marks=slow) for each in ("cancelled", "erased"))]
 )
-def test_an_undo_starts_when_the_abandoned_run_ends(advance, hotels, begin, way, expected, ending):
+def test_an_undo_starts_when_the_abandoned_run_finishes(
+    advance, hotels, begin, way, expected, ending
+):
     trip, booking = begin("with_undo", way)
     advance(60_000)
     if ending == "cancelled":

@@ -48,7 +48,7 @@ FAULTS = [
 
 
 @pytest.mark.parametrize("seed", sorted({seed for _, _, seed in FAULTS}))
-def test_the_effects_of_drawn_families_obey_the_rules(seed):
+def test_the_effects_of_random_families_obey_the_rules(seed):
     drawn_families.check(seed)
 
 
@@ -68,5 +68,5 @@ def test_a_planted_fault_is_found(monkeypatch, plant, finding, first_seed):
 
 
 @pytest.mark.parametrize("seed", [-1, -2, -3])
-def test_erasing_drawn_families_leaves_no_row(seed):
+def test_erasing_random_families_leaves_no_row(seed):
     drawn_families.check(seed)

@@ -14,7 +14,7 @@ from tests.durable import drawn_workflows
 
 
 @pytest.mark.parametrize("seed", [8, 55, 190])
-def test_the_effects_of_a_drawn_workflow_agree_with_its_steps(seed):
+def test_the_effects_of_a_random_workflow_agree_with_its_steps(seed):
     drawn_workflows.check(seed)
 
 

@@ -153,7 +153,7 @@ def test_a_cancelled_run_has_not_failed(island, code, deploy):
     assert handled() == [] and failures(island) == 0
 
 
-def test_a_full_backlog_does_not_refuse_the_message(island, code, deploy):
+def test_a_full_backlog_does_not_reject_the_message(island, code, deploy):
     orders = deploy(code(NOTE, "run.delete()", sleep=60), max_waiting=1)
     fail(island, orders)
     orders["bob"].touch.options(delay_ms=600_000).send()
@@ -161,7 +161,7 @@ def test_a_full_backlog_does_not_refuse_the_message(island, code, deploy):
     assert handled() == [("ann", "r", DECLINED)] and not list(orders.runs())
 
 
-def test_on_a_full_island_a_handler_that_adds_data_waits_for_room(island, code, deploy):
+def test_on_a_full_island_a_handler_that_adds_data_waits_for_space(island, code, deploy):
     orders = deploy(code("self.notes.append(error * 9)", MEND, "run.retry()"), attempts=1)
     outside.faults.add("slow")
     run = orders["ann"].place.start()
@@ -241,7 +241,7 @@ def test_a_handler_is_added_and_removed_by_a_deployment(island, code, deploy):
         ({"options": "on_failure=print"}, "must be the name of a method"),
     ],
 )
-def test_a_wrong_handler_is_refused(island, code, deploy, parts, error):
+def test_an_invalid_handler_is_rejected(island, code, deploy, parts, error):
     with pytest.raises(paxos_ray.InvalidClass, match=error):
         deploy(code("pass", **parts))
     with pytest.raises(paxos_ray.UnknownObject):
@@ -301,7 +301,7 @@ def test_a_handler_does_not_bring_back_the_child_of_a_cancelled_parent(island, c
     assert orders.run(child.key, child.id).result(SOON_S) == ()
 
 
-def test_a_cancellation_of_a_failed_run_ends_the_retries_of_its_handler(island, code, deploy):
+def test_cancelling_a_failed_run_stops_its_handlers_retries(island, code, deploy):
     body = "await asyncio.sleep(60)", "run.retry()"
     run = deploy(code(*body, head="@workflow\n    async def _failed"))["a"].place.start()
     island.advance(0)

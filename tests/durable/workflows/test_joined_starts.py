@@ -78,7 +78,7 @@ def finish(run):
     return run.result()
 
 
-def test_concurrent_starts_share_one_run_until_it_ends(boxes):
+def test_concurrent_starts_share_one_run_until_it_finishes(boxes):
     responses = [joining(boxes["ann"]).start.remote(f"click {n}") for n in range(8)]
     (run,) = {response.result() for response in responses}
     assert asyncio.run(joining(boxes["ann"]).start_async()) == run

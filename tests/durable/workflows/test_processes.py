@@ -142,7 +142,7 @@ def test_a_wait_for_a_limit_counts_as_no_attempt(jobs):
     assert [each.attempt for each in log_sources(run).sources] == [None, 1, 1]
 
 
-def test_what_earlier_releases_have_stored_lacks_rays_ids():
+def test_data_stored_by_earlier_releases_has_no_ray_ids():
     record = AttemptRecord("step", "", 0, 0, claimant="0123abcd", node="10.0.0.3", pid=7)
     assert Process.of_claim(record) == Process("10.0.0.3", 7, node_id="", worker="")
     attempt = StepAttempt(None)

@@ -18,7 +18,7 @@ from tests.support.soon import SOON_S, until
 pytestmark = ignores_unheard_errors
 
 
-def test_a_run_goes_on_at_the_step_where_it_stopped(island, start):
+def test_a_run_resumes_at_the_step_where_it_stopped(island, start):
     run = start("""
         self.log.append(await step(note, Item("first")) == Item("first"))
         count(); context().emit((context().uuid(), context().now, context().random.random()))
@@ -123,7 +123,7 @@ def test_attempts_have_durable_pauses_and_a_retry_repeats_only_the_failure(islan
     assert outside.notes == ["a", "b", "b", "b"]
 
 
-def test_a_saga_that_has_compensated_does_not_go_on(start):
+def test_a_saga_that_has_compensated_does_not_continue(start):
     outside.faults.add("pay")
     run = start("""
         try:
@@ -139,7 +139,7 @@ def test_a_saga_that_has_compensated_does_not_go_on(start):
     assert outside.notes == ["pay", "undo"]
 
 
-def test_a_mended_last_line_repeats_nothing(island, deploy, start):
+def test_a_fixed_last_line_repeats_nothing(island, deploy, start):
     run = start("await step(note, 1); count(); 1 / 0; count()")
     reaches(run, "failed")
     deploy("await step(note, 1); count(); count()")
@@ -295,7 +295,7 @@ def test_a_mistake_fails_the_run_and_changes_nothing(deploy, body, error):
 
 
 @pytest.mark.usefixtures("patient_senders")
-def test_bad_input_is_refused(deploy, monkeypatch):
+def test_bad_input_is_rejected(deploy, monkeypatch):
     orders = deploy("while True: await step(bytes, 1_000)")
     with pytest.raises(paxos_ray.InvalidClass, match="async def"):
         paxos_ray.workflow(lambda self: None)

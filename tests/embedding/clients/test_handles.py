@@ -126,7 +126,7 @@ def test_a_test_island_takes_over_existing_handles(served, orders):
     assert served.attach().actors("orders")["gil"].add() == 11
 
 
-def test_the_fixture_stands_in_for_any_folder(shop, paxos_island):
+def test_the_fixture_replaces_any_folder(shop, paxos_island):
     shop.attach().counter("sold").increment()
     assert paxos_island.counter("sold").increment() == 2
     assert not list(shop.folder.iterdir())

@@ -84,7 +84,7 @@ def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
     assert not list(shop.folder.iterdir())
 
 
-def test_the_timeout_of_attach_ends_calls_that_have_none(shop, monkeypatch):
+def test_the_attach_timeout_applies_to_calls_without_their_own(shop, monkeypatch):
     monkeypatch.setattr(owner_proxy, "QUEUE_TIMEOUT_S", 0.1)
     order = shop.attach(timeout_s=0.1).actors("orders")["ann"]
     run = shop.attach().actors("orders").run("ann", "a")

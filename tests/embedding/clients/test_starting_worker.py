@@ -89,7 +89,7 @@ def test_timeouts_say_that_the_worker_is_starting(shop):
 
 
 @pytest.mark.parametrize("quiet_s", [3600, 0], ids=["expected", "dormant"])
-def test_the_timeout_of_attach_ends_calls_that_need_the_group(shop, quiet_s):
+def test_the_attach_timeout_applies_to_calls_that_need_the_group(shop, quiet_s):
     shop.start_worker()
     orders = shop.attach().actors("orders")
     run = orders["bob"].place.start(7)

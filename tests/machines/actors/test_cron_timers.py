@@ -44,7 +44,7 @@ def waiting(store):
     return MailPage.parse(store.fetch("mail", SLOT, 0)).messages
 
 
-def test_it_asks_until_a_host_answers(store):
+def test_it_asks_until_a_host_responds(store):
     assert scheduled_ms("h", waiting(store)[1].id) == DUE_MS
     store.wait(5_000)
     assert store.commit(2, handled=[(1, HANDLED, "")])
@@ -74,7 +74,7 @@ def test_a_clock_that_is_set_back_repeats_no_time(store):
     assert Question.unpack(waiting(store)[2].payload).after_ms == DUE_MS
 
 
-def test_a_late_answer_does_not_bring_back_a_cancelled_timer(store):
+def test_a_late_response_does_not_bring_back_a_cancelled_timer(store):
     assert store.commit(2, handled=[(1, HANDLED, "")], timers=[(KEY, 7, CANCEL, 0, 0, "", "", b"")])
     assert store.commit(
         3, handled=[(2, HANDLED, "")], timers=[(KEY, 7, NEXT, DUE_MS, 0, "", "", b"")]

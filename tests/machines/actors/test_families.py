@@ -92,7 +92,7 @@ def test_children_are_cancelled_only_after_their_parent(event: str) -> None:
     assert family.cancelled_after_an_entry() == 3
 
 
-def test_a_refused_cancellation_reaches_no_child() -> None:
+def test_a_rejected_cancellation_reaches_no_child() -> None:
     family = Family(1)
     family.commit(PAUSED)
     with pytest.raises(paxos_ray.WrongRunState):

@@ -67,7 +67,7 @@ class Runs(Store):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_all_answers_are_the_same_wherever_the_parts_lie(log, monkeypatch, seed):
+def test_all_results_are_the_same_wherever_the_parts_are_stored(log, monkeypatch, seed):
     def history(upgrade_at):
         runs = Runs(type(log)(), keep_s=1)
         random = Random(seed)

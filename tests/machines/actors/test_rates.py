@@ -78,7 +78,7 @@ def test_downtime_counts_except_for_a_minute(log):
     store.assert_full_for(DAY_MS)
 
 
-def test_a_leader_whose_clock_is_a_little_ahead_frees_no_room(log):
+def test_a_leader_whose_clock_is_a_little_ahead_frees_no_capacity(log):
     store = Rated(log, period_ms=1_000)
     assert store.attempt()
     store.move_clock(MINUTE_MS)

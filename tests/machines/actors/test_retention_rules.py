@@ -105,7 +105,7 @@ def test_a_shorter_time_waits_for_a_host_from_its_level_on(
     assert keep_s(store) == 10
 
 
-def test_an_override_outlasts_an_earlier_deployment_and_a_refused_one(store: Store) -> None:
+def test_an_override_outlasts_an_earlier_deployment_and_a_rejected_one(store: Store) -> None:
     store.change("deploy", "h", 1, {**CODE, "keep_runs_s": 10}, 1)
     store.change("set_retention", {"keep_runs_s": 50})
     store.join("h-2")

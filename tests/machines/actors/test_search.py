@@ -153,7 +153,7 @@ def test_any_filter_finds_just_its_runs_in_a_state_file_and_in_recent_changes(lo
     file.close()
 
 
-def test_runs_from_below_level_17_are_found_also_after_a_snapshot(log, monkeypatch):
+def test_runs_from_below_level_17_are_found_even_after_a_snapshot(log, monkeypatch):
     monkeypatch.setattr(search, "MAX_PROBES", 5)
     random = Random(2)
     runs = Runs(log, level=16)
@@ -202,6 +202,6 @@ def test_deleted_and_expired_runs_leave_nothing_in_the_indexes(log):
 
 
 @pytest.mark.parametrize("wrong", [(), RunFilter(("held",)), RunFilter(tags=(("a", 1),))])
-def test_a_malformed_filter_is_refused(log, wrong):
+def test_a_malformed_filter_is_rejected(log, wrong):
     with pytest.raises(InvalidArguments, match="a filter for runs"):
         Runs(log).ask("find_runs", tuple(wrong), maxsize, 1, True)

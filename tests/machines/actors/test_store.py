@@ -110,7 +110,7 @@ def test_a_version_that_has_run_stays_if_a_later_host_cannot_start(store: Store)
     assert store.ask("summary")["error"] is None
 
 
-def test_an_outdated_host_makes_room_for_its_successor(store: Store) -> None:
+def test_an_outdated_host_frees_capacity_for_its_successor(store: Store) -> None:
     store.start(2).deploy(2, replaces=1)
     for _ in range(2):  # asking again does not take the other one, too
         store.change("make_room", "h-3")
@@ -123,7 +123,7 @@ def test_an_outdated_host_makes_room_for_its_successor(store: Store) -> None:
     assert store.hosts() == {"h-3": Host(version=2, slots=SLOTS), "h-4": Host(version=2, slots=0)}
 
 
-def test_a_host_that_makes_room_stays_if_its_successor_cannot_start(store: Store) -> None:
+def test_a_host_that_frees_capacity_stays_if_its_successor_cannot_start(store: Store) -> None:
     store.start().deploy(1, replaces=1)
     store.change("make_room", "h-2")
     store.change("remove", "h-2", "no module numpy")
@@ -198,7 +198,7 @@ def test_a_malformed_commit_changes_nothing(full: Store, rows: dict[str, Any]) -
     assert full.shop.replica.digests()[NAME] == before
 
 
-def test_a_commit_of_a_slot_that_does_not_exist_is_refused(full: Store) -> None:
+def test_a_commit_of_a_slot_that_does_not_exist_is_rejected(full: Store) -> None:
     slots = [(-1, 1, 1), (SLOTS, 1, 1)]
     accepted, *_ = full.change("commit", "h-1", slots, [(-1, KEY, b"new", 1, b"")], *[[]] * 6)
     assert accepted == []
@@ -209,7 +209,7 @@ def test_a_commit_of_a_slot_that_does_not_exist_is_refused(full: Store) -> None:
 @pytest.mark.parametrize(
     "request_", [(), ("state", 1), ("other",), ("epoch", SLOTS), ("mail", -1, 0)], ids=str
 )
-def test_a_malformed_request_is_refused(full: Store, request_: tuple[Any, ...]) -> None:
+def test_a_malformed_request_is_rejected(full: Store, request_: tuple[Any, ...]) -> None:
     with pytest.raises(InvalidArguments):
         full.fetch(*request_)
 
@@ -243,7 +243,7 @@ def test_the_bytes_of_messages_are_limited(store: Store) -> None:
     assert store.post() == 2
 
 
-def test_a_revived_message_keeps_its_id_and_begins_anew(store: Store) -> None:
+def test_a_revived_message_keeps_its_id_and_starts_over(store: Store) -> None:
     store.start().post(b"rope")
     ((_, *message),), _ = store.fetch("mail", SLOT, 0)
     _, _, message_id, *_ = message
@@ -271,7 +271,7 @@ def test_a_repeating_timer_has_one_message_at_a_time(store: Store) -> None:
 LARGE = bytes(LOAD_BYTES // 2)
 
 
-def test_a_fetch_answers_only_the_first_requests_for_large_states(store: Store) -> None:
+def test_a_fetch_serves_only_the_first_requests_for_large_states(store: Store) -> None:
     store.start().commit(1, states=[(KEY, LARGE, 1, b"")])
     assert len(store.ask("fetch", [("state", KEY)] * 5)) == 2
     store.commit(2, states=[(KEY, LARGE * 3, 1, b"")])
@@ -334,7 +334,7 @@ def test_an_actor_is_inspected(full: Store) -> None:
 # -- snapshots ----------------------------------------------------------------------------------
 
 
-def test_a_restored_store_goes_on_alike(full: Store) -> None:
+def test_a_restored_store_continues_identically(full: Store) -> None:
     twin = full.shop.twin()
     full.wait(200)
     assert full.commit(2, handled=[(3, HANDLED, "")], starts=[("c", 4)])
@@ -357,7 +357,7 @@ def test_a_snapshot_is_not_changed_by_later_entries(full: Store) -> None:
     assert restored.digest() == before
 
 
-def test_a_snapshot_without_one_of_its_parts_is_refused(full: Store) -> None:
+def test_a_snapshot_without_one_of_its_parts_is_rejected(full: Store) -> None:
     snapshot: Any = pickle.loads(pickle.dumps(full.shop.replica.snapshot()))
     whole = snapshot["objects"]["actors"][NAME]
     for part in whole:
@@ -366,7 +366,7 @@ def test_a_snapshot_without_one_of_its_parts_is_refused(full: Store) -> None:
             Replica().restore(snapshot)
 
 
-def test_alarms_are_few_survive_a_snapshot_and_end_with_their_deployment(store: Store) -> None:
+def test_alarms_are_few_survive_a_snapshot_and_clear_with_their_deployment(store: Store) -> None:
     store.deploy(1)
     for text in ("0", *map(str, range(20))):
         store.change("note_alarm", 1, text)
@@ -381,7 +381,7 @@ def test_alarms_are_few_survive_a_snapshot_and_end_with_their_deployment(store: 
 
 
 @pytest.mark.parametrize("read", [ABSENT, checksum_of(b"100", b""), checksum_of(b"1000", b"timer")])
-def test_a_commit_on_another_state_is_refused_and_asks_for_an_audit(log: Any, read: int) -> None:
+def test_a_commit_on_another_state_is_rejected_and_asks_for_an_audit(log: Any, read: int) -> None:
     store = Store(Shop(log)).start()
     host, epoch = store.fetch("epoch", SLOT)
 

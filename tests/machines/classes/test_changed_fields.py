@@ -120,7 +120,7 @@ def test_a_named_tuple_does_not_change_its_kind(shop: Shop) -> None:
 
 
 @every_kind
-def test_a_new_field_without_a_default_is_refused(shop: Shop, kind: str) -> None:
+def test_a_new_field_without_a_default_is_rejected(shop: Shop, kind: str) -> None:
     store(shop, kind)
     refused(shop, version(kind, f"age: int; {FIELDS}"), r"field User\.age has no constant default")
 
@@ -163,7 +163,7 @@ def test_a_renamed_field_needs_migrate_which_sees_the_old_one(shop: Shop, kind: 
     assert shop.ask("read", read) == (False, False)
 
 
-def test_migrate_may_replace_instances_that_lack_a_field(shop: Shop) -> None:
+def test_migrate_may_replace_instances_that_are_missing_a_field(shop: Shop) -> None:
     store(shop, FROZEN)
     more = "def migrate(store):\n    store.kept = User(30, store.kept.name)\n"
     new = version(FROZEN, f"age: int; {FIELDS}", more)
@@ -177,7 +177,7 @@ def test_a_key_cannot_wait_for_migrate(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("container", ["dict.fromkeys", "set", "frozenset"])
-def test_keys_that_would_become_equal_are_refused(shop: Shop, container: str) -> None:
+def test_keys_that_would_become_equal_are_rejected(shop: Shop, container: str) -> None:
     store(shop, FROZEN, f"{container}([User('ann', True), User('ann', False)])")
     refused(shop, version(FROZEN, WITHOUT), r"would both become User\(name='ann'")
 
@@ -247,7 +247,7 @@ def test_members_of_enums_go_over_by_name(
 
 
 @needs_enums_by_value
-def test_a_stored_member_that_is_gone_is_refused(shop: Shop) -> None:
+def test_a_stored_member_that_is_gone_is_rejected(shop: Shop) -> None:
     store(shop, ENUM, "User.A", "A = enum.auto(); B = enum.auto()")
     for members in ("B = enum.auto()", "C = enum.auto(); B = enum.auto()"):
         refused(shop, version(ENUM, members), r"the member User\.A is gone")

@@ -83,7 +83,7 @@ def test_an_object_is_deployed_called_asked_and_retired(shop: Shop) -> None:
     assert shop.replica.objects() == {}
 
 
-def test_deploying_again_has_no_effect_and_another_class_is_refused(shop: Shop) -> None:
+def test_deploying_again_has_no_effect_and_another_class_is_rejected(shop: Shop) -> None:
     assert shop.deploy(Inventory, "a") is True
     shop.call("add", "a", 5)
     before = shop.replica.digests()["x"]
@@ -225,7 +225,7 @@ def test_a_large_state_that_cannot_be_pickled_is_logged(
     assert value_of(twin.ask("x", "left", (pack((("a",), {})),))) == 1
 
 
-def test_bad_calls_are_refused(shop: Shop) -> None:
+def test_bad_calls_are_rejected(shop: Shop) -> None:
     shop.deploy(Inventory, "a")
     before = shop.replica.digests()["x"]
     for payload in (b"", b"junk", pickle.dumps(7), pickle.dumps((1, 2, 3))):
@@ -440,7 +440,7 @@ def test_a_class_that_checks_first_is_not_undone(shop: Shop) -> None:
     assert shop.call("add", 1) == 5
 
 
-def test_a_malformed_object_in_a_snapshot_is_refused(shop: Shop) -> None:
+def test_a_malformed_object_in_a_snapshot_is_rejected(shop: Shop) -> None:
     shop.deploy(Inventory, "a")
     good: Any = shop.replica.snapshot()
     before = shop.replica.digest()
@@ -523,7 +523,7 @@ def test_a_duplicate_of_a_session_gets_the_first_reply(shop: Shop) -> None:
     assert shop.ask("left", "a") == 0
 
 
-def test_standard_kinds_answer_ok(shop: Shop) -> None:
+def test_standard_kinds_return_ok(shop: Shop) -> None:
     (reply,) = shop.send(("n", "increment", (3,)))
     assert reply == (OK, 3)
     assert value_of(reply) == 3
@@ -539,7 +539,7 @@ def test_an_object_whose_due_time_raises_system_exit_is_never_due(
     assert shop.replica.due() is None
 
 
-def test_the_text_of_an_error_is_not_part_of_the_state(shop: Shop, new_log: Any) -> None:
+def test_an_error_message_is_not_part_of_the_state(shop: Shop, new_log: Any) -> None:
     """It may contain an address, or depend on the order of a set."""
     other = Shop(new_log())
     for one, by in ((shop, "the first"), (other, "the second")):
@@ -565,7 +565,7 @@ def test_the_text_of_an_error_is_not_part_of_the_state(shop: Shop, new_log: Any)
     ],
     ids=["arguments", "result", "result there", "state", "state again", "error"],
 )
-def test_an_error_without_text_is_still_an_error(
+def test_an_error_without_a_message_is_still_an_error(
     shop: Shop, method: str, argument: Any, error: type[Exception]
 ) -> None:
     shop.deploy(Silence)

@@ -104,7 +104,7 @@ def test_an_object_is_notified_of_governments_in_order(shop: Shop) -> None:
     ]
 
 
-def test_sessions_end_in_the_order_of_their_deadlines(shop: Shop) -> None:
+def test_sessions_end_in_deadline_order(shop: Shop) -> None:
     shop.deploy(Diary)
     shop.send(("", "create", ("bell", "bell")))
     late, early, used = (shop.log.open(time, stamp=0) for time in (50, 30, 40))

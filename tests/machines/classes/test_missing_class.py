@@ -31,7 +31,7 @@ def shop(log: Any) -> Shop:
     return Shop(log)
 
 
-def test_calls_are_refused_until_the_class_is_deployed(shop: Shop) -> None:
+def test_calls_are_rejected_until_the_class_is_deployed(shop: Shop) -> None:
     shop.deploy(program(FIRST).Stall)
     shop.call("add", "a", 2)
     shop.send(("sold", "increment", (1,)))

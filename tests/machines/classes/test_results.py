@@ -95,7 +95,7 @@ def test_citizens_of_earlier_releases_have_no_such_limit(
     assert Island(Feature.BOUNDED_ANSWERS - 1).fill(100) == [0] * 100
 
 
-def test_the_answer_of_a_query_has_a_digest_only_if_it_is_compared() -> None:
+def test_a_query_result_has_a_digest_only_if_it_is_compared() -> None:
     island = Island(Feature.BOUNDED_ANSWERS)
     query: Any = ("box", "read", (pack(((3,), {})),))
     compared = island.replica.ask(*query)

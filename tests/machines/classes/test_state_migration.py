@@ -122,7 +122,7 @@ def test_a_class_moves_while_the_object_waits_for_another_python(shop: Shop) -> 
     assert shop.call("add") == 1
 
 
-def test_a_renamed_class_is_refused_unless_it_keeps_its_old_name_too(shop: Shop) -> None:
+def test_a_renamed_class_is_rejected_unless_it_keeps_its_old_name_too(shop: Shop) -> None:
     old = program(STATE + ORDERS, "orders")
     shop.deploy(old.Orders)
     renamed = (STATE + ORDERS).replace("State", "Status")

@@ -120,7 +120,9 @@ def test_a_timer_whose_method_raises_is_not_repeated(
         (1, [], InvalidArguments),
     ],
 )
-def test_wrong_orders_are_refused_at_once(shop: Shop, ms: Any, method: Any, error: type) -> None:
+def test_invalid_orders_are_rejected_immediately(
+    shop: Shop, ms: Any, method: Any, error: type
+) -> None:
     with pytest.raises(error):
         shop.call("order", ms, method)
     assert shop.replica.due() is None
@@ -174,7 +176,7 @@ def test_an_upgrade_keeps_the_timers(shop: Shop) -> None:
     assert shop.ask("read") == [("other", "tea")]
 
 
-def test_a_class_without_the_method_of_a_timer_is_refused(shop: Shop) -> None:
+def test_a_class_without_the_method_of_a_timer_is_rejected(shop: Shop) -> None:
     name = shop.call("set", 10, "tea")
 
     @paxos_ray.replicated
@@ -188,7 +190,7 @@ def test_a_class_without_the_method_of_a_timer_is_refused(shop: Shop) -> None:
     upgrade(shop, Deaf)
 
 
-def test_many_timers_at_once_are_called_before_several_entries(
+def test_many_simultaneous_timers_are_spread_over_several_entries(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos_ray.machines.replica.registry.MAX_TICKS", 3)
@@ -243,7 +245,7 @@ def test_sharing_in_memory_does_not_matter(shop: Shop, size: int) -> None:
     assert shop.ask("read", name="mail") == [2]
 
 
-def test_too_large_arguments_are_refused(shop: Shop) -> None:
+def test_oversized_arguments_are_rejected(shop: Shop) -> None:
     with pytest.raises(TooLarge):
         shop.call("set", 10, "x" * 2_000_000)
     assert shop.replica.due() is None

@@ -125,7 +125,7 @@ def test_an_upgrade_that_fails_changes_nothing(
     assert "a" in stall.call("close")
 
 
-def test_setstate_gets_the_old_state_and_may_refuse_it(stall: Shop) -> None:
+def test_setstate_gets_the_old_state_and_may_reject_it(stall: Shop) -> None:
     method = "    def __setstate__(self, state):\n        {}\n"
     refuses = program(SECOND + method.format("raise ValueError(sorted(state))"))
     with pytest.raises(ValueError, match="'items', 'orders'"):
@@ -136,7 +136,7 @@ def test_setstate_gets_the_old_state_and_may_refuse_it(stall: Shop) -> None:
     assert stall.call("add", "a", 1) == 90
 
 
-def test_impossible_upgrades_are_refused(shop: Shop) -> None:
+def test_impossible_upgrades_are_rejected(shop: Shop) -> None:
     new = program(SECOND).Stall
     with pytest.raises(UnknownObject):
         value_of(shop.send(("", "upgrade", ("x", "", *pack_for_deployment(new), b"", ())))[0])
@@ -153,7 +153,9 @@ def test_impossible_upgrades_are_refused(shop: Shop) -> None:
     assert shop.call("add", "a", 1) == 1
 
 
-def test_of_two_upgrades_at_once_the_second_is_refused_unless_it_is_the_same(shop: Shop) -> None:
+def test_the_second_of_two_concurrent_upgrades_is_rejected_unless_it_is_the_same(
+    shop: Shop,
+) -> None:
     shop.deploy(program(FIRST).Stall)
     present = shop.replica.query("", "describe", ("x",))["fingerprint"]
     new = program(SECOND).Stall
@@ -251,7 +253,7 @@ def test_deploying_changed_code_changes_no_other_object(shop: Shop) -> None:
         shop.log.replica = shop.twin()
 
 
-def test_code_that_was_changed_in_place_is_sent_anew(shop: Shop) -> None:
+def test_code_that_was_changed_in_place_is_sent_again(shop: Shop) -> None:
     """Notebooks do so when they reload modules."""
     notebook = program(BASE.format(5) + ON_BASE.format("One"))
     shop.deploy(notebook.One)

@@ -106,7 +106,7 @@ def test_only_an_island_with_deployed_objects_needs_the_clock() -> None:
     assert shop.replica.needs_clock(encode_pass())
 
 
-def test_in_tests_the_clock_begins_at_the_real_time_and_is_advanced() -> None:
+def test_in_tests_the_clock_starts_at_the_real_time_and_is_advanced() -> None:
     before = datetime.now(UTC) - timedelta(seconds=1)
     with testing.island() as island, testing.twice(Orders) as twice:
         for orders, advance in (island.deploy("x", Orders), island.advance), (twice, twice.advance):

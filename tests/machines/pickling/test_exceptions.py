@@ -198,13 +198,13 @@ def test_an_exception_that_pickle_restores_is_of_exactly_its_class(error: Except
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit("x")])
-def test_an_exception_that_ends_a_process_does_not_end_the_caller(error: BaseException) -> None:
+def test_an_exception_that_exits_a_process_does_not_stop_the_caller(error: BaseException) -> None:
     here = caught(error)
     assert type(here) is OperationFailed
     assert str(here) == f"{type(error).__name__}: {error}"
 
 
-def test_an_exception_whose_text_cannot_be_made_gets_one() -> None:
+def test_an_exception_whose_str_fails_still_gets_a_message() -> None:
     here = caught(Taciturn())
     assert isinstance(here, Taciturn)
     assert str(here) == "Taciturn (its text cannot be made)"

@@ -132,7 +132,7 @@ def test_gaps_are_dropped_too() -> None:
     assert values(ring, 2, "b") == [3]
 
 
-def test_an_object_only_lacks_its_own_dropped_events(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_object_misses_only_its_own_dropped_events(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rings, "MAX_TRACKED_OBJECTS", 2)
     ring = filled(ONE, *([event(number, name)] for number, name in enumerate("xyabab", 1)))
     for name, lost in {"b": 4, "a": 5, "y": 2, "x": 2, "never": 2}.items():
@@ -228,7 +228,7 @@ def test_keys_are_compared_as_in_python() -> None:
     assert matches(([1],), [1])
 
 
-def test_a_prefix_selects_text_keys_that_begin_with_it() -> None:
+def test_a_prefix_selects_string_keys_that_start_with_it() -> None:
     ring = filled(1 << 20, [event(1, key=key, value=key) for key in ("ab", "a", ["ab"], None, "b")])
     assert values(ring, 0, keys=Prefix("a")) == ["ab", "a"]
     assert values(ring, 0, keys=Prefix("")) == ["ab", "a", "b"]

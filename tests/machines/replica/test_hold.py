@@ -100,7 +100,7 @@ def test_nothing_happens_until_the_release(store: Store, is_copied: bool) -> Non
     assert not shop.twin().is_held
 
 
-def test_changes_that_need_hosts_are_refused(store: Store) -> None:
+def test_changes_that_need_hosts_are_rejected(store: Store) -> None:
     for change in (("register", "d"), ("scale", 3), ("release", "h-1", [0])):
         with pytest.raises(paxos_ray.IslandHeld, match="inspect"):
             store.change(*change)

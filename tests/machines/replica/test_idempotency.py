@@ -102,14 +102,14 @@ def test_keys_are_in_snapshots_and_digests_only_while_there_are_any(shop: Shop) 
     assert shop.replica.snapshot().keys() == plain.replica.snapshot().keys()  # type: ignore[attr-defined]
 
 
-def test_a_snapshot_that_lacks_results_is_refused(shop: Shop) -> None:
+def test_a_snapshot_that_is_missing_results_is_rejected(shop: Shop) -> None:
     send(shop, increment("a"))
     snapshot = pickle.loads(pickle.dumps(shop.replica.snapshot()))
     with pytest.raises(InvalidSnapshot):
         Replica().restore({**snapshot, "keys": (snapshot["keys"][0], [])})
 
 
-def test_a_full_table_refuses_new_keys_and_forgets_none(
+def test_a_full_table_rejects_new_keys_and_forgets_none(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(idempotency, "CAPACITY_BYTES", 3 * KEY_BYTES)
@@ -133,7 +133,7 @@ def test_large_results_fill_the_table(shop: Shop, monkeypatch: pytest.MonkeyPatc
     assert shop.replica.query("l", "size") == 1
 
 
-def test_many_keys_expire_over_several_entries_and_count_as_gone_at_once(shop: Shop) -> None:
+def test_many_keys_expire_over_several_entries_and_count_as_gone_immediately(shop: Shop) -> None:
     count = 2 * MAX_ENDED_PER_ENTRY + 10
     shop.send(*(increment(f"{n:05}") for n in range(count)))
     shop.log.stamp = 101
@@ -202,7 +202,7 @@ def test_only_the_quota_bounds_the_keys_of_a_stored_island(
         send(shop, increment("d"))
 
 
-def test_hosts_learn_whether_a_stored_island_has_room_for_a_key(
+def test_hosts_learn_whether_a_stored_island_has_space_for_a_key(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(idempotency, "CAPACITY_BYTES", 0)

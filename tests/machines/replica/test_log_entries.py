@@ -77,7 +77,7 @@ def test_an_unreadable_body_is_returned_as_it_is(log: Any) -> None:
         assert (entry.raw, entry.session, entry.operations) == (body, None, ())
 
 
-def test_replies_that_do_not_fit_the_batch_are_refused(increment: Any) -> None:
+def test_replies_that_do_not_fit_the_batch_are_rejected(increment: Any) -> None:
     body = encode_batch(Position(1, 1), 1, 0, [increment("a")])
     for fresh, replies in ((2, encode_replies([Reply(OK, 1)] * 2)), (1, b"junk")):
         with pytest.raises(Malformed):

@@ -90,7 +90,7 @@ def replica() -> Replica:
         ),
     )
 )
-def test_an_excerpt_equals_the_answer_of_the_map(
+def test_an_excerpt_equals_the_maps_result(
     replica: Replica, asked: tuple[str, tuple[Any, ...], int]
 ) -> None:
     method, arguments, count = asked
@@ -116,7 +116,7 @@ def test_an_excerpt_does_not_change_with_the_map(monkeypatch: pytest.MonkeyPatch
     assert decode_replies(encode_replies([whole(found.encode(1 << 20))])) == [before]
 
 
-def test_an_answer_that_is_too_large_is_refused_before_all_is_encoded(
+def test_a_response_that_is_too_large_is_rejected_before_all_is_encoded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(long_answers, "PIECE", 2)
@@ -131,7 +131,7 @@ def test_an_answer_that_is_too_large_is_refused_before_all_is_encoded(
         value_of(ended.value.value)
 
 
-def test_an_answer_of_a_users_object_that_is_too_large_is_refused() -> None:
+def test_an_oversized_response_from_a_users_object_is_rejected() -> None:
     reply = Reply(RESULT, (b"", b"x" * 11))
     assert limit_size(reply, 11) is reply
     refused = limit_size(reply, 10)
@@ -154,7 +154,7 @@ def test_many_values_of_a_set_or_list_can_be_too_large(
         assert limit_size(found, 1_000) == (OK, ["x" * 10] * count)
 
 
-def test_wrong_arguments_are_refused_as_usual(replica: Replica) -> None:
+def test_invalid_arguments_are_rejected_as_usual(replica: Replica) -> None:
     for method, arguments in (
         ("map.range", (1,)),
         ("map.range", ("", None, 0)),

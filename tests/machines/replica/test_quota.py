@@ -65,7 +65,7 @@ def full() -> Shop:
     ],
     ids=lambda growth: growth[0],
 )
-def test_growth_is_refused_until_there_is_room(full: Shop, growth: Any) -> None:
+def test_growth_is_rejected_until_there_is_space(full: Shop, growth: Any) -> None:
     before = full.replica.digests()
     with pytest.raises(IslandFull, match="set_quota"):
         call(full, *growth)
@@ -74,7 +74,7 @@ def test_growth_is_refused_until_there_is_room(full: Shop, growth: Any) -> None:
     call(full, *growth)
 
 
-def test_all_else_goes_on(full: Shop) -> None:
+def test_everything_else_continues(full: Shop) -> None:
     assert call(full, "map.put", "key", "other") and call(full, "map.delete", "key")
     assert call(full, "map.put", "member", "address", None, True)
     assert call(full, "list.set", 0, "v") and call(full, "list.pop") == "v"
@@ -88,7 +88,7 @@ def test_all_else_goes_on(full: Shop) -> None:
     assert full.replica.query("map", "get", ("late",)) == BLOB
 
 
-def test_a_refused_call_keeps_its_key_and_an_applied_one_its_result(full: Shop) -> None:
+def test_a_rejected_call_keeps_its_key_and_an_applied_one_its_result(full: Shop) -> None:
     keyed = with_key(("list", "list.append", (1,)), "key", 10_000, b"")
     with pytest.raises(IslandFull):
         value_of(*full.send(keyed))
@@ -97,7 +97,7 @@ def test_a_refused_call_keeps_its_key_and_an_applied_one_its_result(full: Shop) 
         assert value_of(*full.send(keyed)) == 2
 
 
-def test_a_higher_quota_has_room_at_once_and_outdates_verdicts(full: Shop) -> None:
+def test_a_higher_quota_adds_space_immediately_and_invalidates_verdicts(full: Shop) -> None:
     call(full, "set_quota", LIMIT)
     assert full.twin().quota == Quota(LIMIT, True)
     _, reply = full.send((REGISTRY, "set_quota", (2 * LIMIT,)), ("list", "append", (1,)))

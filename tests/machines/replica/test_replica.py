@@ -106,7 +106,7 @@ def test_an_error_of_a_machine_is_replicated(log: Any, monkeypatch: pytest.Monke
     assert str(raised) == "KeyError: 'k'"
 
 
-def test_a_lack_of_memory_on_one_citizen_is_not_replicated(
+def test_running_out_of_memory_on_one_citizen_is_not_replicated(
     log: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(KINDS, "counter", Faulty)
@@ -156,7 +156,7 @@ def test_a_snapshot_is_an_independent_copy(log: Any, increment: Any) -> None:
     assert newcomer.query("a", "value") == 2
 
 
-def test_a_malformed_snapshot_is_refused_and_changes_nothing(log: Any, increment: Any) -> None:
+def test_a_malformed_snapshot_is_rejected_and_changes_nothing(log: Any, increment: Any) -> None:
     session = log.open()
     log.batch(session, 1, [increment("a")])
     good, before = log.replica.snapshot(), log.replica.digest()
@@ -200,14 +200,14 @@ def test_a_malformed_snapshot_is_refused_and_changes_nothing(log: Any, increment
         ("acclimated", (1,)),
     ],
 )
-def test_a_field_of_another_type_is_refused(log: Any, field: str, value: Any) -> None:
+def test_a_field_of_another_type_is_rejected(log: Any, field: str, value: Any) -> None:
     fresh = Replica()
     with pytest.raises(InvalidSnapshot):
         fresh.restore({**log.replica.snapshot(), field: value})
     assert (fresh.applied, fresh.last_stamp) == (NOTHING, 0)
 
 
-def test_changing_an_answer_does_not_change_the_state(log: Any) -> None:
+def test_changing_a_response_does_not_change_the_state(log: Any) -> None:
     session = log.open()
     log.batch(session, 1, [("m", "map.put", ("k", [1, 2]))])
     before = log.replica.digest()

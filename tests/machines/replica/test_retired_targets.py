@@ -44,7 +44,9 @@ def delivered(store: Store) -> int:
     return store.shop.replica.query("old", "actors.backlog", ())["waiting"]
 
 
-def test_messages_to_a_retired_group_die_at_once_unlike_those_to_a_future_one(store: Store) -> None:
+def test_messages_to_a_retired_group_die_immediately_unlike_those_to_a_future_one(
+    store: Store,
+) -> None:
     store.shop.send(deploy(), retire())
     store.commit(1, messages=[(name, *MAIL, 0, 1) for name in ("old", "old", "future")])
     assert counts(store.shop) == (1, 2)

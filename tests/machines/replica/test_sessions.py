@@ -37,7 +37,7 @@ def test_a_session_is_named_by_the_position_of_its_opening(log: Any) -> None:
     assert log.open() == Position(2, 1)
 
 
-def test_a_retry_gets_the_first_answer(log: Any, increment: Any) -> None:
+def test_a_retry_gets_the_first_response(log: Any, increment: Any) -> None:
     session = log.open()
     first = log.batch(session, 1, [increment("a", 5), increment("a"), increment("b")])
     assert first == [Reply(OK, 5), Reply(OK, 6), Reply(OK, 1)]

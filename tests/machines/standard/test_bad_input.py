@@ -321,7 +321,7 @@ HUGE = 10**5_000  # by default, Python refuses to convert it to decimal text
         "election.resign",
     ],
 )
-def test_the_text_of_an_error_does_not_depend_on_the_process(log: Any, method: str) -> None:
+def test_an_error_message_does_not_depend_on_the_process(log: Any, method: str) -> None:
     session = log.open()
     first = [("s", "semaphore.configure", (1,)), ("q", "queue.configure", (1,))]
     first += [("b", "barrier.arrive", (2,))]

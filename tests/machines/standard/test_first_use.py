@@ -151,7 +151,7 @@ def test_a_missing_object_answers_queries_like_a_new_one(shop: Shop) -> None:
     assert shop.replica.objects() == {}
 
 
-def test_a_lease_of_the_first_call_ends_in_time(log: Any) -> None:
+def test_a_lease_from_the_first_call_expires_on_time(log: Any) -> None:
     session = log.open(stamp=100)
     log.batch(session, 1, [("l", "lock.acquire", (50,))])
     assert log.replica.due() == 150

@@ -40,7 +40,7 @@ def test_a_delivery_after_a_wait_counts_once_it_is_confirmed(
 
 
 @pytest.mark.parametrize("calls", [["put", "claim"], ["take", "put"]], ids="-".join)
-def test_other_deliveries_count_at_once(jobs: Twins, calls: list[str]) -> None:
+def test_other_deliveries_count_immediately(jobs: Twins, calls: list[str]) -> None:
     for method in calls:
         jobs.call(BOB, method, None)
     jobs.end(BOB)
@@ -70,7 +70,7 @@ def test_a_number_that_may_be_an_id_cancels_nothing(jobs: Twins) -> None:
     assert jobs.call(ANN, "cancel_unless_id", id + 1) == "cancelled"
 
 
-def test_a_result_is_kept_for_the_stated_time_after_its_answer(jobs: Twins) -> None:
+def test_a_result_is_kept_for_the_stated_time_after_its_response(jobs: Twins) -> None:
     number = jobs.call(ANN, "request_kept", "job", 0, None, 100)
     jobs.end(ANN)
     jobs.wait(500)

@@ -93,7 +93,7 @@ def test_a_row_that_goes_leaves_the_entry_of_a_later_one():
     assert latest.get("x") == 2
 
 
-def test_an_index_of_an_unknown_field_is_refused_when_it_is_declared():
+def test_an_index_of_an_unknown_field_is_rejected_when_it_is_declared():
     with pytest.raises(ValueError, match="not in tuple"):
         Table(Parcel).index(lambda name, city: city)
 

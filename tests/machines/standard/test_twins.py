@@ -154,7 +154,7 @@ def refused_midway() -> None:
     twins.ask("range")
 
 
-def test_a_transaction_that_is_refused_midway_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_transaction_that_is_rejected_midway_is_undone(monkeypatch: pytest.MonkeyPatch) -> None:
     refused_midway()
     transaction_is_not_undone(monkeypatch)
     with pytest.raises(AssertionError):

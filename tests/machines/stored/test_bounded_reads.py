@@ -101,7 +101,9 @@ def test_clearing_a_collection_reads_few_rows(twins, monkeypatch):
     assert twins.disk.digest() == twins.memory.digest()
 
 
-def test_a_retired_group_goes_at_once_and_leaves_nothing_to_its_successor(twins, monkeypatch):
+def test_a_retired_group_is_removed_immediately_and_leaves_nothing_to_its_successor(
+    twins, monkeypatch
+):
     twins.follow(monkeypatch)
     twins.store.shop.send(("", "retire", (NAME,)))
     twins.store.deploy(hosts=1)
@@ -152,7 +154,7 @@ def test_a_whole_snapshot_ignores_the_rows_that_a_file_has(twins):
     assert twins.file.rows_read == 0
 
 
-def test_a_replica_without_a_file_refuses_a_snapshot_that_needs_one(twins):
+def test_a_replica_without_a_file_rejects_a_snapshot_that_needs_one(twins):
     with pytest.raises(InvalidSnapshot, match="needs the rows"):
         Replica().restore(pickle.loads(pickle.dumps(twins.disk.snapshot())))
 

@@ -32,6 +32,6 @@ def test_the_bytes_are_a_stored_format():
 
 
 @pytest.mark.parametrize("key", [True, 1.0, b"a", None, ("a", ("b",))])
-def test_a_key_that_would_not_come_back_as_it_is_is_refused(key):
+def test_a_key_that_would_not_round_trip_is_rejected(key):
     with pytest.raises(TypeError, match="a key cannot contain"):
         key_to_bytes(key)

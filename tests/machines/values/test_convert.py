@@ -148,7 +148,7 @@ endless.append(endless)
 
 
 @pytest.mark.parametrize("number", [1, Int(1)], ids=["plain", "not plain"])
-def test_a_value_that_is_too_large_is_refused_at_once(number: Any) -> None:
+def test_a_value_that_is_too_large_is_rejected_immediately(number: Any) -> None:
     assert converted(nested(MAX_DEPTH, number), "value")[0] == nested(MAX_DEPTH, 1)
     for value in (
         nested(MAX_DEPTH + 1, number),

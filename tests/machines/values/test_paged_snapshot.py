@@ -72,7 +72,7 @@ def test_a_mapping_is_read_back_from_every_form(mapping) -> None:
 
 @settings(deadline=None)
 @given(mapping=st.dictionaries(TEXTS, ROWS) | st.dictionaries(st.integers(0), ROWS))
-def test_at_the_first_levels_the_digest_is_that_of_a_dict(mapping) -> None:
+def test_at_the_first_levels_the_digest_matches_a_dict(mapping) -> None:
     plain = ("x", {"b": mapping, "a": [1, (2, {3})]}, 5)
     same = ("x", {"a": [1, (2, {3})], "b": frozen(mapping)}, 5)
     assert run(digesting(same, 2)) == digest(same) == digest(plain)
@@ -142,7 +142,7 @@ def test_parts_that_entries_share_are_shared_after_reading() -> None:
         {"a": None},
     ],
 )
-def test_a_malformed_mapping_is_refused(stored: Any) -> None:
+def test_a_malformed_mapping_is_rejected(stored: Any) -> None:
     with pytest.raises((TypeError, ValueError)):
         thawed(stored)
 

@@ -25,7 +25,7 @@ def test_a_long_repr_is_cut() -> None:
     assert safe_repr("abc", 4) == "'ab…"
 
 
-def test_the_texts_in_replicated_errors_stay_as_released() -> None:
+def test_the_reprs_in_replicated_errors_stay_as_released() -> None:
     numbers = [describe_number(number) for number in (None, -7, 10**18)]
     assert numbers == ["None", "-7", "an integer of 60 bits"]
     arguments = [describe_argument(value) for value in (None, True, 7, 10**18, 1.5, "a")]

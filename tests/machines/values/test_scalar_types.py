@@ -53,7 +53,7 @@ def test_a_value_comes_back_as_it_went(value: Any) -> None:
 
 
 @given(extended, extended)
-def test_equal_values_have_equal_texts(one: Any, other: Any) -> None:
+def test_equal_values_have_equal_strings(one: Any, other: Any) -> None:
     assert same(one, other) == (type(one) is type(other) and one == other)
 
 
@@ -98,7 +98,7 @@ def test_different_values(one: Any, other: Any) -> None:
     assert canonical(one) != canonical(other)
 
 
-def test_the_text_of_a_decimal_does_not_depend_on_the_context() -> None:
+def test_the_string_form_of_a_decimal_does_not_depend_on_the_context() -> None:
     with decimal.localcontext() as context:
         context.capitals, context.prec = 0, 2
         assert write(Decimal("1.23456E+99")) == ("decimal", "1.23456E+99")
@@ -123,7 +123,7 @@ def test_the_fold_of_an_ambiguous_hour_is_kept(fold: int, hours: int) -> None:
     assert result.utcoffset() == timedelta(hours=hours)
 
 
-def test_a_time_whose_offset_depends_on_the_date_is_refused() -> None:
+def test_a_time_whose_offset_depends_on_the_date_is_rejected() -> None:
     with pytest.raises(ValueError, match="time zone Europe/Berlin has no offset without a date"):
         normalized(time(12, tzinfo=BERLIN))
 
@@ -177,7 +177,7 @@ def test_an_instance_of_a_subclass(instance: Any, plain: Any) -> None:
     assert result == plain
 
 
-def test_a_decimal_that_cannot_be_compared_is_refused() -> None:
+def test_a_decimal_that_cannot_be_compared_is_rejected() -> None:
     assert not is_normalized(Decimal("sNaN"))
     with pytest.raises(ValueError, match="signalling NaN"):
         normalized(Decimal("sNaN"))
@@ -214,7 +214,7 @@ def test_other_values_are_not_extended(value: Any) -> None:
         ("moment", "1"),
     ],
 )
-def test_other_notations_are_refused(name: str, text: str) -> None:
+def test_other_notations_are_rejected(name: str, text: str) -> None:
     with pytest.raises(ValueError, match="is not the text of"):
         read(name, text)
 

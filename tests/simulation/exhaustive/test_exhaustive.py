@@ -93,7 +93,7 @@ def test_an_exception_is_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
     assert finding.detail == "AssertionError in the core: planted"
 
 
-def test_pulses_without_end_are_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_endless_pulses_are_a_finding(monkeypatch: pytest.MonkeyPatch) -> None:
     space = StateSpace(bounds(entries=1), reduced=True)
     monkeypatch.setattr(Legislator, "outbox", lambda self: Pulse("a/island/1", "a", ()))
     found = [str(after) for _, after in space.successors(space.first)]
@@ -113,7 +113,7 @@ def test_deaths_that_are_left_out_show_nothing_new() -> None:
     )
 
 
-def test_the_limit_ends_the_search() -> None:
+def test_the_limit_stops_the_search() -> None:
     exploration = explore(bounds(entries=1, elections=1), limit=100)
     assert not exploration.complete
     assert exploration.finding is None

@@ -116,7 +116,7 @@ def test_results_of_different_types_are_different() -> None:
     assert check([op("a", "compare_and_set 0 1", 1, 2, 1)]) is not None
 
 
-def test_malformed_histories_are_refused() -> None:
+def test_malformed_histories_are_rejected() -> None:
     with pytest.raises(InvalidHistory, match="before it was invoked"):
         check([inc("a", 1, 5, 4, 1)])
     with pytest.raises(InvalidHistory, match="missing"):
@@ -127,7 +127,7 @@ def test_malformed_histories_are_refused() -> None:
         check([op("a", "decrement 1", 1, 2, 1)])
 
 
-def test_a_call_ends_once() -> None:
+def test_a_call_completes_once() -> None:
     """A second end would change the time of the return, and could hide an error."""
     history = HistoryRecorder()
     ended = history.begin("a", "o", "increment", 2)
@@ -296,7 +296,7 @@ def check_window(window: Window, history: list[Operation], model: CounterModel) 
         )
 
 
-def test_a_window_says_what_had_taken_effect_when_it_began() -> None:
+def test_a_window_says_what_had_taken_effect_when_it_started() -> None:
     down, up = inc("c1", -1, 1, None), inc("c3", 1, 1, None)
     history = [down, up, op("c2", "compare_and_set 0 9", 2, 4, False), read("c0", 9, 15, -2)]
     window = check(history)
@@ -317,7 +317,7 @@ def test_the_culprit_is_the_first_that_no_order_explains() -> None:
     assert window.culprit == history[1]
 
 
-def test_a_history_is_refused_even_if_the_first_return_is_not_found_in_time() -> None:
+def test_a_history_is_rejected_even_if_the_first_return_is_not_found_in_time() -> None:
     # What could make 6 leaves much to try, and nothing makes 9.
     history = [
         *(inc(f"a{n}", 1, 1, None) for n in range(6)),

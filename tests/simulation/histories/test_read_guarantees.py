@@ -30,7 +30,7 @@ def result_of(operation: Operation) -> Any:
         ("value", "increment", "writes follow reads"),
     ],
 )
-def test_an_older_answer_violates_a_guarantee(first: str, second: str, guarantee: str) -> None:
+def test_an_older_result_violates_a_guarantee(first: str, second: str, guarantee: str) -> None:
     history = [call(first, 1, 2, 7), call(second, 3, 4, 6)]
     broken = check_sessions(history, result_of, writes=WRITES)
     assert broken is not None
@@ -70,7 +70,7 @@ def test_the_newest_that_had_returned_counts() -> None:
     assert (broken.before.result, broken.after.result) == (8, 7)
 
 
-def test_a_weak_answer_may_be_old_and_still_counts() -> None:
+def test_a_weak_result_may_be_old_and_still_counts() -> None:
     history = [call("value", 1, 2, 7), call("glance", 3, 4, 5), call("value", 5, 6, 7)]
     assert check_sessions(history, result_of, writes=WRITES, weak=("glance",)) is None
     history = [call("glance", 1, 2, 7), call("value", 3, 4, 6)]

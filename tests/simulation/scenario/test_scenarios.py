@@ -74,7 +74,7 @@ def test_every_bug_is_guarded_against() -> None:
         ("why\n\nfound a\n----\na leads\n----\n", "story:6: a second ---- in one block"),
     ],
 )
-def test_a_malformed_file_is_refused_with_its_line(text: str, message: str) -> None:
+def test_a_malformed_file_is_rejected_with_its_line(text: str, message: str) -> None:
     with pytest.raises(ScenarioError) as raised:
         parse(text, "story")
     assert str(raised.value).startswith(message)
@@ -110,7 +110,7 @@ def test_a_malformed_file_is_refused_with_its_line(text: str, message: str) -> N
         ("anew now", "too many positional arguments"),
     ],
 )
-def test_an_invalid_step_is_refused_with_its_line(line: str, message: str) -> None:
+def test_an_invalid_step_is_rejected_with_its_line(line: str, message: str) -> None:
     scenario = parse(f"why\n\nfound a\n{line}\n----\n", "story")
     with pytest.raises(ScenarioError) as raised:
         perform(scenario)
@@ -118,7 +118,7 @@ def test_an_invalid_step_is_refused_with_its_line(line: str, message: str) -> No
     assert message in str(raised.value)
 
 
-def test_invalid_settings_are_refused_with_the_line() -> None:
+def test_invalid_settings_are_rejected_with_the_line() -> None:
     with pytest.raises(ScenarioError, match="story:4: ping must be a whole number of at least 1"):
         perform(parse("why\n\nsettings ping=0\nfound a\n----\n", "story"))
     with pytest.raises(ScenarioError, match="story:3: no setting pong; there is parliament_size"):
@@ -134,7 +134,7 @@ def test_a_lenient_script_skips_commands_that_refer_to_nothing() -> None:
         play([*commands, "conjure"])
 
 
-def test_a_violation_is_named_and_ends_the_scenario(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_violation_is_named_and_stops_the_scenario(monkeypatch: pytest.MonkeyPatch) -> None:
     BUGS["a promise not checked"].plant(monkeypatch)
     commands = "citizens a b c\nhint b a\nenqueue a x\ndeliver a1 b\nshow\n----"
     scenario = parse(f"why\n\n{commands}\n\nshow\n----\n")

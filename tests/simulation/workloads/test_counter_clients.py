@@ -44,7 +44,7 @@ def test_the_calls_are_linearizable_and_applied_once() -> None:
     assert repeated > 20, "some were sent again"
 
 
-def test_a_session_is_not_opened_again_by_a_duplicate_answer(
+def test_a_duplicate_response_does_not_reopen_a_session(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise the client would use the sequence numbers of that session again for other

@@ -14,7 +14,7 @@ from paxos_ray.simulation.workloads.replica_application import EVENT_BYTES, Repl
 
 
 @pytest.mark.slow
-def test_all_citizens_publish_the_same_events_also_after_a_snapshot() -> None:
+def test_all_citizens_publish_the_same_events_even_after_a_snapshot() -> None:
     published = late = trimmed = 0
     for seed in range(12):
         schedule = ObjectSchedule(seed)
@@ -45,7 +45,7 @@ def test_other_events_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "same events" in (run_objects(seed).failure for seed in range(6))
 
 
-def test_a_ring_that_forgets_where_it_begins_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_ring_that_forgets_where_it_starts_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def forgetful(self: EventRing, earliest: Any) -> None:
         restart(self, earliest)
         self.earliest = type(earliest)(0, 0)

@@ -38,7 +38,7 @@ SEEDS = 56
 
 
 @pytest.mark.slow
-def test_clients_of_objects_get_right_answers() -> None:
+def test_clients_of_objects_get_correct_results() -> None:
     used: Counter[str] = Counter()
     bank: Counter[str] = Counter()
     ended: Counter[str] = Counter()

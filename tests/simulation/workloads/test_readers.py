@@ -16,7 +16,7 @@ Replace = Callable[[Any, str, Any], None]
 
 
 @pytest.mark.slow
-def test_no_answer_is_older_than_what_a_session_had_seen() -> None:
+def test_no_response_is_older_than_what_a_session_had_seen() -> None:
     answered = lost = 0
     for seed in range(60):
         schedule = ReaderSchedule(seed)

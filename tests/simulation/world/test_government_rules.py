@@ -99,7 +99,7 @@ FORGED = {
 
 
 @pytest.mark.parametrize("name", FORGED)
-def test_other_changes_are_refused(name: str) -> None:
+def test_other_changes_are_rejected(name: str) -> None:
     before, after = FORGED[name]
     with pytest.raises(InvalidChange):
         change_between(before, after, 5, 3)

@@ -60,13 +60,13 @@ def test_a_lost_reply_was_a_delivered_request() -> None:
     assert sorted(link.arrived) == ["b", "c"]
 
 
-def test_a_duplicated_request_is_delivered_twice_and_answered_once() -> None:
+def test_a_duplicated_request_is_delivered_twice_with_one_response() -> None:
     link = Link(double=1.0)
     assert link.carry() == [BOTH]
     assert sorted(link.arrived) == ["b", "b", "c", "c"]
 
 
-def test_a_cut_is_one_way_and_mended() -> None:
+def test_a_cut_is_one_way_and_can_be_healed() -> None:
     link = Link()
     there = link.network.cut([("a", "b")])
     back = link.network.cut([("c", "a")])
@@ -79,7 +79,7 @@ def test_a_cut_is_one_way_and_mended() -> None:
     assert link.carry()[-1] == BOTH
 
 
-def test_two_cuts_of_one_pair_are_mended_one_by_one() -> None:
+def test_two_cuts_of_one_pair_are_healed_one_by_one() -> None:
     link = Link()
     keys = [link.network.cut([("a", "b")]) for _ in range(2)]
     link.network.heal(keys[0])
@@ -88,7 +88,7 @@ def test_two_cuts_of_one_pair_are_mended_one_by_one() -> None:
     assert link.carry()[-1] == BOTH
 
 
-def test_a_blocked_message_may_be_reported_at_once() -> None:
+def test_a_blocked_message_may_be_reported_immediately() -> None:
     link = Link(refuse=1.0, limit_ms=500)
     link.network.cut([("a", "b")])
     link.network.carry(PULSE)
@@ -96,7 +96,7 @@ def test_a_blocked_message_may_be_reported_at_once() -> None:
     assert link.results == [{"b": None, "c": Denied("c")}]
 
 
-def test_a_dead_recipient_is_reported_at_once_or_at_the_limit() -> None:
+def test_a_dead_recipient_is_reported_immediately_or_at_the_limit() -> None:
     for prompt in (True, False):
         link = Link(prompt=prompt, limit_ms=500)
         link.away = ["b"]
@@ -107,7 +107,7 @@ def test_a_dead_recipient_is_reported_at_once_or_at_the_limit() -> None:
         assert link.results == [{"b": None, "c": Denied("c")}]
 
 
-def test_a_relay_dies_with_the_answers() -> None:
+def test_a_relay_dies_with_the_responses() -> None:
     link = Link(dies_late=1.0)
     assert link.carry() == []
     assert sorted(link.arrived) == ["b", "c"]

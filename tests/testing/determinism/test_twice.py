@@ -80,7 +80,7 @@ def test_a_correct_class_passes() -> None:
         assert shop.left("b") == 3 * RENEWED_EVERY
 
 
-def test_invalid_calls_are_refused_without_damage() -> None:
+def test_invalid_calls_are_rejected_without_damage() -> None:
     with twice(Careful) as careful:
         with pytest.raises(UnknownMethod, match="add"):
             careful.subtract(1)
@@ -171,7 +171,7 @@ def test_an_exception_at_one_copy_only_is_found() -> None:
     assert "raised Refused: name" in caught.first + caught.second
 
 
-def test_state_on_the_class_is_refused_as_by_an_island() -> None:
+def test_state_on_the_class_is_rejected_as_by_an_island() -> None:
     with twice(Flawed) as flawed:
         for _ in range(2):
             with pytest.raises(ConstantChanged, match=r"`Flawed\.seen`"):

@@ -76,7 +76,7 @@ def test_a_caller_learns_that_its_session_has_ended(island: testing.LocalIsland)
     assert len(failed) == 1
 
 
-def test_a_call_without_an_answer_leaves_no_request(island: testing.LocalIsland) -> None:
+def test_a_call_without_a_response_leaves_no_request(island: testing.LocalIsland) -> None:
     jobs = island.queue("jobs")
     jobs.size()
     with island.without_quorum(), pytest.raises(NoQuorum):
@@ -86,7 +86,7 @@ def test_a_call_without_an_answer_leaves_no_request(island: testing.LocalIsland)
     until(lambda: jobs.outcome(1) == jobs.outcome(2) == ("gone", None))
 
 
-def test_a_ready_item_is_taken_at_once_after_a_session_has_ended(
+def test_a_ready_item_is_taken_immediately_after_a_session_has_ended(
     island: testing.LocalIsland,
 ) -> None:
     island.queue("jobs").put("sum")
@@ -132,7 +132,7 @@ def test_a_pickled_handle_only_works_in_this_process(island: testing.LocalIsland
     assert b"exists only in the process that ran its test" in other.stderr
 
 
-def test_an_island_that_is_shut_down_refuses_calls(island: testing.LocalIsland) -> None:
+def test_an_island_that_is_shut_down_rejects_calls(island: testing.LocalIsland) -> None:
     other = island.another_client()
     island.shutdown()
     for each in (island, other):
@@ -155,7 +155,7 @@ def test_pending_writes_are_applied_when_there_is_a_majority_again(
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
-def test_a_timer_that_is_due_at_once_is_no_error(island: testing.LocalIsland) -> None:
+def test_a_timer_that_is_due_immediately_is_no_error(island: testing.LocalIsland) -> None:
     """uvloop returns another kind of handle for it."""
     client = island._client
 

@@ -181,7 +181,7 @@ def test_a_mock_keeps_its_special_methods(shop, actor):
 
 
 @pytest.mark.parametrize("target", ["charge", "Shop.pay"])
-def test_a_later_patch_ends(deploy, target):
+def test_a_later_patch_is_undone(deploy, target):
     ann = deploy()
     with mock.patch(f"patched_shop.{target}", return_value="mock"):
         assert ann.pay() == "mock"

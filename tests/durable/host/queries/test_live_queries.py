@@ -346,7 +346,7 @@ def test_a_large_value_does_not_count_towards_the_time_of_a_replay(island, relea
     assert set(times) == {math.inf}
 
 
-def test_no_answer_shows_an_activation_whose_commit_is_lost(island, release):
+def test_no_response_shows_an_activation_whose_commit_is_lost(island, release):
     orders = release()
     orders["bob"].now()  # from now on, this needs no commit
     order, _ = begin(orders, "count")
@@ -361,7 +361,7 @@ def test_no_answer_shows_an_activation_whose_commit_is_lost(island, release):
     assert {each.result(SOON_S) for each in answers} <= {"count", 2}
 
 
-def test_an_async_query_keeps_its_copy_while_the_run_goes_on(release):
+def test_an_async_query_keeps_its_copy_while_the_run_continues(release):
     order, run = begin(release(), "paid")
     answer = order.slowly.remote("query")
     outside.wait("query")
@@ -412,7 +412,7 @@ def test_a_pickle_that_cannot_be_loaded_is_not_blamed_on_the_stored_state(releas
         order.now()
 
 
-def test_handles_work_in_a_copy_beside_a_child_and_a_detached_step(island, release):
+def test_handles_work_in_a_copy_alongside_a_child_and_a_detached_step(island, release):
     orders = release()
     order, _ = begin(orders, "family")
     outside.wait("detached")
@@ -453,7 +453,7 @@ def test_a_copy_that_hangs_can_be_stopped(release, monkeypatch, how):
     assert order.now() == ("placed" if how == "cancel" else "new")
 
 
-def test_a_run_that_waits_for_max_runs_has_not_begun(release):
+def test_a_run_that_waits_for_max_runs_has_not_started(release):
     orders = release(options={"max_runs": 1})
     _, first = begin(orders)
     orders["bob"].place.start()
@@ -485,7 +485,7 @@ def test_code_that_does_not_fit_fails_the_query_until_the_run_is_paused(island, 
 
 
 @pytest.mark.parametrize("is_in_memory", [False, True])
-def test_a_pinned_run_answers_with_its_code(release, is_in_memory):
+def test_a_pinned_run_responds_with_its_code(release, is_in_memory):
     order, run = begin(release(pinned=True), "paid")
     assert order.now() == "paid"
     release(migrates=True, pinned=True, suffix=".upper()", step="other_note")
@@ -519,7 +519,7 @@ class Order:
 """
 
 
-def test_a_pinned_run_from_source_answers_with_the_callers_classes(island, project):
+def test_a_pinned_run_from_source_responds_with_the_callers_classes(island, project):
     first = project.release({"shop/orders.py": SHOP.format(release=1)})
     order, _ = begin(island.actors("orders", first.Order, source=Source()))
     second = project.release({"shop/orders.py": SHOP.format(release=2)})
@@ -616,7 +616,7 @@ def test_a_test_island_warns_once_of_an_ordinary_query_that_misses_a_change(
     assert "@paxos_ray.query(live=True)" in warning
 
 
-def test_wrong_uses_are_refused():
+def test_invalid_uses_are_rejected():
     with pytest.raises(paxos_ray.InvalidClass, match="live must be True or False, not 1"):
         paxos_ray.query(live=1)
     with pytest.raises(paxos_ray.InvalidClass, match=r"Tally\.total has live=True.*remove"):
@@ -637,5 +637,5 @@ def test_adding_the_option_is_new_code(island, program):
     assert order.now() == "placed"
 
 
-def test_only_a_live_query_has_a_further_mark():
+def test_only_a_live_query_has_another_mark():
     assert vars(paxos_ray.query(live=False)(lambda _: 0)) == {"__paxos_query__": True}

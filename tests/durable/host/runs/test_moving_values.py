@@ -25,7 +25,7 @@ def age_turns(island):
 
 
 @pytest.mark.parametrize("move", ["fetch", "send"])
-def test_moving_a_value_does_not_count_towards_the_limit_of_turns(island, start, monkeypatch, move):
+def test_moving_a_value_does_not_count_toward_the_turn_timeout(island, start, monkeypatch, move):
     def slowly(*args, work=getattr(large_values, move)):  # noqa: B008
         age_turns(island)
         return work(*args)

@@ -113,7 +113,7 @@ def test_parents_that_fill_the_limit_get_their_children(island, jobs, wait):
     )
 
 
-def test_a_successor_waits_for_the_end_of_its_parent(island, jobs):
+def test_a_successor_waits_for_its_parent_to_finish(island, jobs):
     first = chain(island, "a", ("jobs", "b", False))
     assert states(jobs) == {"a": "waiting", "b": "queued"}
     first.signal("go")
@@ -121,7 +121,7 @@ def test_a_successor_waits_for_the_end_of_its_parent(island, jobs):
     assert states(jobs) == {"a": "completed", "b": "waiting"}
 
 
-def test_a_parent_that_has_ended_has_no_place_to_share(island, jobs):
+def test_a_finished_parent_has_no_place_to_share(island, jobs):
     first = chain(island, "a")
     jobs["parent"].hand_over.start()
     island.advance(0)
@@ -147,7 +147,7 @@ def test_a_place_is_shared_through_another_group_but_not_with_it(island, jobs):
     assert states(jobs) == {"a": "waiting", "c": "waiting"}
 
 
-def test_a_run_that_is_ahead_of_the_child_at_its_actor_begins_too(island, jobs):
+def test_a_run_that_is_ahead_of_the_child_at_its_actor_starts_too(island, jobs):
     first = chain(island, "x")
     chain(island, "a", ("jobs", "b", True))
     ahead = jobs["b"].child.start()
@@ -187,7 +187,7 @@ def test_the_option_needs_a_parent_and_a_start(island, jobs):
     assert jobs.runs() == []
 
 
-def test_there_is_no_alarm_while_another_run_can_make_room(island, jobs, alarms):
+def test_there_is_no_alarm_while_another_run_can_free_capacity(island, jobs, alarms):
     island.actors("jobs", max_runs=2)
     chain(island, "x")
     chain(island, "a", ("jobs", "b", False))
@@ -223,7 +223,7 @@ def test_a_failed_child_lets_no_other_run_of_its_actor_pass(island, jobs, is_ret
         assert jobs.run("b", "r").status().state == "waiting"
 
 
-def test_the_search_for_the_alarm_ends_early_while_many_children_are_under_way(
+def test_the_search_for_the_alarm_stops_early_while_many_children_are_running(
     island, jobs, alarms, monkeypatch
 ):
     chain(island, "a", *(("jobs", key, True) for key in "bcde"))

@@ -143,7 +143,7 @@ def test_a_timer_cannot_queue_runs_on_a_full_island(island, shop):
     assert shops.runs()
 
 
-def test_a_run_that_waits_for_room_can_be_cancelled(island, start):
+def test_a_run_that_waits_for_capacity_can_be_cancelled(island, start):
     run = start("while True: await asyncio.sleep(1); context().emit(1)")
     reaches(run, "waiting")
     fill(island)
@@ -154,7 +154,7 @@ def test_a_run_that_waits_for_room_can_be_cancelled(island, start):
     reaches(run, "cancelled")
 
 
-def test_a_run_can_wake_up_to_make_room(island, start):
+def test_a_run_can_wake_up_to_free_capacity(island, start):
     run = start("await asyncio.sleep(1); context().delete()")
     reaches(run, "waiting")
     fill(island)

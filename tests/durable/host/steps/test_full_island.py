@@ -71,14 +71,14 @@ def finish(island, run):
 
 @pytest.mark.parametrize("prefix", ["", "async "])
 @pytest.mark.parametrize("options", ["", "detached=True"])
-def test_output_waits_for_room(island, blocked, options, prefix):
+def test_output_waits_for_space(island, blocked, options, prefix):
     run = blocked("context().emit(1); context().emit(2)", options, prefix)
     assert run.status().outputs == 0
     finish(island, run)
     assert [each.value for each in run.follow()] == [1, 2]
 
 
-def test_a_coroutine_that_emits_blocks_no_other_and_its_output_need_not_wait_for_its_end(
+def test_a_coroutine_that_emits_blocks_no_other_and_its_output_need_not_wait_for_it_to_finish(
     island, blocked
 ):
     run = blocked("context().emit(1); await hang('emitted')", prefix="async ")
@@ -104,14 +104,14 @@ def test_a_checkpoint_waits_for_the_output_before_it(island, blocked):
         ("context().actors['b'].add.send(1)", lambda island: island.actors("orders")["b"].read()),
     ],
 )
-def test_a_write_waits_for_room_and_is_applied_once(island, blocked, options, write, read):
+def test_a_write_waits_for_space_and_is_applied_once(island, blocked, options, write, read):
     finish(island, blocked(write, options))
     island.advance(0)
     assert read(island) == [1]
 
 
 @pytest.mark.parametrize("how", ["child.start(1).result()", "child(1)"])
-def test_the_start_of_a_run_waits_for_room(island, start, waits, how):
+def test_the_start_of_a_run_waits_for_space(island, start, waits, how):
     run = start(f"""
         if x: return x
         child = context().actors["b"].place
@@ -134,14 +134,16 @@ class Till:
         self.is_sold = True
 
 
-def test_a_method_that_runs_again_for_room_warns_of_a_call_without_a_key(island, blocked, caplog):
+def test_a_method_that_is_rerun_after_a_full_island_warns_of_a_call_without_a_key(
+    island, blocked, caplog
+):
     island.counter("paid").increment()
     island.actors("tills", Till, hosts=1)
     finish(island, blocked("island.actors('tills')['a'].sell()"))
     assert "sell may be running again" in caplog.text
 
 
-def test_the_error_of_a_called_run_is_no_refusal(start):
+def test_the_error_of_a_called_run_is_not_a_rejection(start):
     run = start("""
         if x: raise paxos_ray.IslandFull("of another island")
         await step(context().actors["b"].place, 1)
@@ -212,7 +214,7 @@ def scripted():
     return state
 
 
-def test_later_writes_wait_behind_a_refused_one(scripted):
+def test_later_writes_wait_behind_a_rejected_one(scripted):
     first = scripted.add("first")
     scripted.is_full = True
     first.set_error(island_full())
@@ -236,7 +238,7 @@ def test_writes_are_sent_one_at_a_time_while_the_island_is_known_to_be_full(scri
     second.set_result(None)
 
 
-def test_a_refused_write_is_never_applied_after_a_later_one(scripted):
+def test_a_rejected_write_is_never_applied_after_a_later_one(scripted):
     put = scripted.add("put")
     delete = scripted.add("delete")
     put.set_error(island_full())

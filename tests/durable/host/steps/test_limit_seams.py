@@ -38,7 +38,7 @@ class Watched(Job):
         return await asyncio.gather(*(limited(children[each].wait) for each in range(count)))
 
 
-def test_a_query_of_a_step_lets_no_run_begin_beyond_max_runs(island):
+def test_a_query_of_a_step_lets_no_run_start_beyond_max_runs(island):
     jobs = island.actors("jobs", Watched, max_runs=1)
     blocking = jobs["a"].wait.start()
     island.advance(0)
@@ -54,13 +54,13 @@ def test_a_query_of_a_step_lets_no_run_begin_beyond_max_runs(island):
     assert awaited == []
 
 
-def test_a_deletion_that_a_step_waits_for_lets_the_run_before_it_begin(island):
+def test_a_deletion_that_a_step_waits_for_lets_the_run_before_it_start(island):
     island.actors("jobs", Watched, max_runs=1)["a"].remove.start("b")
     until(lambda: starts(island) == ["b"])
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_children_that_outlast_their_parents_host_keep_their_room(island, is_killed):
+def test_children_that_outlast_their_parents_host_keep_their_capacity(island, is_killed):
     children = island.actors("children", Job)
     jobs = island.actors("jobs", Watched, limits={"children": Limit(at_once=2)})
     parent = jobs["a"].fan_out.start(5)
@@ -138,7 +138,7 @@ def test_a_wait_that_has_ended_meanwhile_admits_no_later_run_of_its_actor():
     assert admitted == ["open"]
 
 
-def test_a_commit_asks_for_the_permits_of_only_so_many_steps_of_a_run(island, monkeypatch):
+def test_a_commit_requests_permits_for_a_limited_number_of_steps_per_run(island, monkeypatch):
     monkeypatch.setattr(permits, "MAX_ASKED", 10)
     apply_permits, asked = ActorStore._apply_permits, []
 

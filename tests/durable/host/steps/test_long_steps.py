@@ -56,7 +56,7 @@ def alarm_of(shop):
     return "".join(text for text in alarms.values() if "unusually long" in text)
 
 
-def test_the_alarm_names_a_step_until_it_ends(shop, monkeypatch):
+def test_the_alarm_names_a_step_until_it_finishes(shop, monkeypatch):
     monkeypatch.setattr(step_times, "MIN_RESULTS", 2)
     monkeypatch.setattr(step_times, "FACTOR", 1)
     run = shop["ann"].hang_after.options(run_id="r").start(2)

@@ -241,7 +241,7 @@ def test_a_retry_goes_back_to_a_step_that_has_completed(island, start):
     assert [len(step.attempts) for step in run.steps()] == [1, 2, 2, 2]
 
 
-def test_the_steps_beside_the_chosen_one_keep_their_results(island, start):
+def test_steps_concurrent_with_the_chosen_one_keep_their_results(island, start):
     outside.faults.add("fail")
     run = start(f"""{PRELUDE}
         done = await asyncio.gather(step(fail, "a"), step(book, "a"), return_exceptions=True)
@@ -267,7 +267,7 @@ def test_a_retry_goes_back_before_a_timeout(island, start):
     assert run.result(SOON_S) == "slow"
 
 
-def test_going_back_is_refused(start):
+def test_going_back_is_rejected(start):
     run = start("await step(note, 1); await step(note, 2); await step(len, 'x')")
     run.result(SOON_S)
     for name in ("note", "other"):
@@ -277,7 +277,7 @@ def test_going_back_is_refused(start):
         run.retry(from_step="len")
 
 
-def test_the_grace_begins_with_the_cancellation(island, start):
+def test_the_grace_starts_with_the_cancellation(island, start):
     run = start(PRELUDE + SAGA.format(booking="await step(book, 'hotel')"))
     outside.wait("hotel")
     (service,) = island._hosts._services.values()

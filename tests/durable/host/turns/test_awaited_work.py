@@ -110,7 +110,7 @@ def test_more_steps_than_threads_wait_for_children(island, monkeypatch, waits):
     assert [run.result(SOON_S) for run in runs] == [len(waits)] * 3
 
 
-def test_full_hosts_wait_for_each_other_also_after_a_kill(island, monkeypatch):
+def test_full_hosts_wait_for_each_other_even_after_a_kill(island, monkeypatch):
     limit_steps(monkeypatch, threads=1, most=2)
     runs = [
         island.actors(own, Family, hosts=1)["parent"].descend.start((after_release, other, "child"))
@@ -139,7 +139,7 @@ def test_a_chain_of_steps_that_needs_too_many_threads_fails(island, monkeypatch)
     assert family[3].descend(timeout_s=SOON_S) == 0
 
 
-def test_a_wait_with_a_time_limit_counts_as_a_thread(island, monkeypatch):
+def test_a_wait_with_a_timeout_counts_as_a_thread(island, monkeypatch):
     limit_steps(monkeypatch, threads=2, most=4)
     family = island.actors("family", Family, hosts=1)
     children = [family[key].await_signal.start() for key in range(5)]

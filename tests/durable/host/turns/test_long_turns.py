@@ -153,7 +153,7 @@ def test_a_turn_that_takes_too_long_is_cancelled(island):
     assert 1 not in jobs
 
 
-def test_the_time_limit_leaves_out_the_other_turns_of_a_batch(island, monkeypatch):
+def test_the_timeout_excludes_the_other_turns_of_a_batch(island, monkeypatch):
     def tick(now):
         with service._lock:
             service.host.turns.now = now
@@ -193,7 +193,7 @@ def test_the_time_limit_leaves_out_the_other_turns_of_a_batch(island, monkeypatc
 
 
 @pytest.mark.parametrize("options", [{"turn_timeout_s": 0}, {"drain_s": -1}, {"drain_s": "1"}])
-def test_bad_limits_are_refused(island, options):
+def test_bad_limits_are_rejected(island, options):
     with pytest.raises(paxos_ray.InvalidArgument):
         island.actors("jobs", Job, **options)
 
@@ -230,7 +230,9 @@ def test_a_query_that_does_not_wait_sees_the_last_commit(island, jobs):
     assert jobs[1].peek()[:3] == [0, "block", "late"]
 
 
-def test_a_failing_message_speaks_at_once_and_can_be_dropped(island, jobs, caplog, monkeypatch):
+def test_a_failing_message_is_reported_immediately_and_can_be_dropped(
+    island, jobs, caplog, monkeypatch
+):
     jobs[1].fail.send("no stock")
     jobs[1].add.send(1)
     jobs[1].add.send(2)
@@ -258,7 +260,7 @@ def test_a_failing_message_speaks_at_once_and_can_be_dropped(island, jobs, caplo
 @pytest.mark.parametrize(
     ("how", "error"), [("final", "Declined"), ("group", "Declined"), ("large", "TooLarge")]
 )
-def test_a_message_that_cannot_succeed_is_dead_at_once(island, jobs, how, error):
+def test_a_message_that_cannot_succeed_is_dead_immediately(island, jobs, how, error):
     jobs[1].fail.send(how)
     with pytest.warns(UnheardError):
         island.advance(0)
@@ -393,7 +395,7 @@ def test_a_concurrent_query_is_in_no_circle(island, relays):
     assert not targets
 
 
-def test_a_handover_ends_under_steady_calls_of_other_actors(island, relays):
+def test_a_handover_finishes_despite_steady_calls_to_other_actors(island, relays):
     others = island.actors("others", Relay, hosts=1)
     for key, time_s in ((1, 0.5), (NEIGHBOUR, 0.63)):
         others[key].repeat.send("relays", key, "ask", "others", -key, "nap", time_s)

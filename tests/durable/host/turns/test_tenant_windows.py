@@ -28,7 +28,7 @@ def test_a_turn_waits_for_only_one_window_of_a_burst():
     assert not scheduler.tenants.windows
 
 
-def test_turns_that_are_given_up_make_room_for_the_others():
+def test_abandoned_turns_free_capacity_for_the_others():
     scheduler = Scheduler(lambda _: False)
     burst = ready_turns(scheduler, "batch", 3 * WINDOW)
     for turn in burst[:-1]:
@@ -70,7 +70,7 @@ def test_a_host_knows_the_tenant_of_a_start_and_of_its_activation(island, monkey
     assert tenants == ["acme", "acme"]
 
 
-def test_a_burst_beyond_the_window_ends(island, monkeypatch):
+def test_a_burst_beyond_the_window_finishes(island, monkeypatch):
     monkeypatch.setattr(tenant_windows, "WINDOW", 1)
     jobs = island.actors("jobs", Job, hosts=1)
     for key in range(20):

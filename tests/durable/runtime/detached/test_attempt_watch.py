@@ -72,7 +72,7 @@ def test_a_long_wait_costs_few_reads():
     assert world.waits <= WAITS + MAX_WAITS_PER_READ
 
 
-def test_a_cancellation_is_followed_at_once():
+def test_a_cancellation_is_followed_immediately():
     def cancel(world):
         world.attempt.is_over = True
         world.record = None

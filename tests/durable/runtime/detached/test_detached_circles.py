@@ -45,7 +45,7 @@ def nodes(island, monkeypatch):
 
 
 @pytest.mark.parametrize("call", [("a", "touch"), ("b", "ask", "a")])
-def test_a_call_that_leads_back_to_the_run_is_refused(nodes, call):
+def test_a_call_that_leads_back_to_the_run_is_rejected(nodes, call):
     with pytest.raises(paxos_ray.CircularCall):
         nodes["a"].detach.start(*call).result(SOON_S)
 
@@ -66,7 +66,7 @@ def test_two_detached_steps_do_not_wait_for_each_other(nodes):
     assert "nodes['b']" in errors[0]
 
 
-def test_a_wait_that_has_ended_since_its_report_is_no_circle(island, nodes, monkeypatch):
+def test_a_wait_that_has_ended_since_its_report_is_not_a_cycle(island, nodes, monkeypatch):
     run = nodes["a"].detach.start("b", "hold", after="step")
     (host,) = island._client.link.hosts._services.values()
     until(lambda: host.waits_for(encode_key("a")).targets)

@@ -147,7 +147,7 @@ def test_an_outcome_waits_for_the_next_host(local, jobs):
 
 
 @pytest.mark.parametrize("is_detached", [True, False])
-def test_a_lost_attempt_goes_on_from_its_checkpoint(local, jobs, is_detached):
+def test_a_lost_attempt_resumes_from_its_checkpoint(local, jobs, is_detached):
     run = start(jobs, train, 3, detached=is_detached)
     allow(local, run, 2)
     local.kill_detached_steps() if is_detached else local.kill_hosts()
@@ -185,7 +185,7 @@ def test_a_coroutine_has_checkpoints(jobs, is_detached):
 
 
 @pytest.mark.parametrize("is_detached", [True, False])
-def test_many_checkpoints_take_the_room_of_one(local, jobs, is_detached):
+def test_many_checkpoints_take_the_space_of_one(local, jobs, is_detached):
     def save(count):
         for number in range(count):
             context().checkpoint(f"{number:5}")
@@ -302,7 +302,7 @@ def test_the_next_attempt_waits_until_the_former_is_gone(local, jobs):
         ({"silence_s": -1}, "silence_s"),
     ],
 )
-def test_bad_options_are_refused(options, text):
+def test_bad_options_are_rejected(options, text):
     with pytest.raises(paxos_ray.InvalidArgument, match=text):
         step.options(**options)
 

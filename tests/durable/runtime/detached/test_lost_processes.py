@@ -147,7 +147,7 @@ def test_deaths_without_progress_get_pauses_and_then_fail_the_step(local, job, f
     assert nothing_is_left(local)
 
 
-def test_further_deaths_use_up_attempts(local, job):
+def test_repeated_deaths_use_up_attempts(local, job):
     run = job.perform.start(save_nothing, attempts=3, pause_s=60, max_pause_s=500)
     kill_and_wait(local, run, 3, save_nothing)
     local.kill_hosts()
@@ -158,7 +158,7 @@ def test_further_deaths_use_up_attempts(local, job):
     assert pauses_s(run) == [0, 60, 120, 240, 480, 500]
 
 
-def test_a_retry_begins_the_count_anew(local, job):
+def test_a_retry_resets_the_count(local, job):
     run = job.perform.start(save_the_same)
     kill_and_wait(local, run, 5, save_the_same)
     run.retry()
@@ -167,7 +167,7 @@ def test_a_retry_begins_the_count_anew(local, job):
     assert states(run)[5:] == ["lost", "running"]
 
 
-def test_a_changed_checkpoint_ends_the_alarm_and_begins_the_count_anew(local, job):
+def test_a_changed_checkpoint_clears_the_alarm_and_resets_the_count(local, job):
     run = job.perform.options(run_id="r").start(train, 2)
     kill_and_wait(local, run, 2, train)
     assert not alarms(local)
@@ -185,7 +185,7 @@ def test_a_changed_checkpoint_ends_the_alarm_and_begins_the_count_anew(local, jo
 
 
 @pytest.mark.parametrize("how", ["cancelled in a pause", "failed"])
-def test_the_alarm_ends_with_the_step_although_its_run_goes_on(local, job, how):
+def test_the_alarm_clears_with_the_step_although_its_run_continues(local, job, how):
     run = job.go_on.start()
     kill_and_wait(local, run, 2, save_nothing)
     kill(local, run)

@@ -115,7 +115,7 @@ def test_a_test_island_fails_the_run(start, effect):
         complete(run)
 
 
-def test_a_test_island_does_not_wait_for_the_end_of_the_run(island, start):
+def test_a_test_island_does_not_wait_for_the_run_to_finish(island, start):
     run = start(BODY.format(EFFECTS["pooled connection"]))
     island.advance(0)
     assert "uses the network in Session.post()" in str(run.status().error)

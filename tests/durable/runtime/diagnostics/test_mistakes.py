@@ -144,7 +144,7 @@ class Yielding:
 
 @pytest.mark.parametrize("method", ["plain", "asynchronous"])
 @pytest.mark.usefixtures("patient_senders")
-def test_a_generator_is_refused_at_once(island: LocalIsland, method: str) -> None:
+def test_a_generator_is_rejected_immediately(island: LocalIsland, method: str) -> None:
     actor = island.actors("yielding", Yielding)[1]
     with pytest.raises(InvalidArgument, match="is a generator"):
         getattr(actor, method).send()
@@ -221,7 +221,7 @@ def tell(request: pytest.FixtureRequest, island: LocalIsland) -> Any:
 
 
 @pytest.mark.parametrize("is_durable", [True, False])
-def test_a_wrong_message_is_refused_at_once(
+def test_an_invalid_message_is_rejected_immediately(
     island: LocalIsland, tell: Any, is_durable: bool
 ) -> None:
     box = island.actors("box", Box)[1] if is_durable else island.deploy("box", Box)
@@ -274,7 +274,7 @@ def test_a_message_waits_for_a_group_that_is_not_deployed_yet(island: LocalIslan
     assert fans[1].count() == 1
 
 
-def test_the_shapes_of_replaced_code_refuse_nothing(
+def test_the_shapes_of_replaced_code_reject_nothing(
     island: LocalIsland, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A program of release 0.7 keeps that field of the deployment before its own."""
@@ -490,7 +490,7 @@ class Poller:
         await asyncio.sleep(60)
 
 
-def test_a_task_of_the_actor_warns_even_beside_those_of_transient_values(
+def test_an_actors_task_warns_even_alongside_tasks_of_transient_values(
     island: LocalIsland, caplog: pytest.LogCaptureFixture
 ) -> None:
     poller = island.actors("pollers", Poller)[1]
@@ -541,7 +541,7 @@ class Table:
         self.first = self.labels[:1]
 
 
-def test_an_array_that_is_stored_beside_its_view_warns(
+def test_an_array_that_is_stored_alongside_its_view_warns(
     island: LocalIsland, caplog: pytest.LogCaptureFixture
 ) -> None:
     table = island.actors("tables", Table)[1]

@@ -18,7 +18,7 @@ class Noisy:
         return len(texts)
 
 
-def test_a_host_logs_each_text_once_and_only_so_many(
+def test_a_host_logs_each_notice_once_and_limits_their_number(
     island: LocalIsland, caplog: pytest.LogCaptureFixture
 ) -> None:
     actors = island.actors("noisy", Noisy, hosts=1)

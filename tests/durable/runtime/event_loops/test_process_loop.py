@@ -140,7 +140,7 @@ def test_methods_and_steps_share_a_global_client(island, deploy, server):
     assert len(server.posts) == 22
 
 
-def test_the_error_of_a_foreign_loop_names_the_option_and_ends_its_message(island, deploy):
+def test_the_error_of_a_foreign_loop_names_the_option_and_fails_its_message(island, deploy):
     module, customers = deploy(mark="", hosts=1)
     for key in "abc":  # the first has the lock, and the second binds it to its loop
         customers[key].with_lock.send()
@@ -172,7 +172,7 @@ def test_workflows_and_their_private_parts_need_no_choice(island, project, caplo
     assert caplog.messages == []
 
 
-def test_only_a_task_that_has_the_actor_ends_with_its_turn(deploy, caplog):
+def test_only_a_task_that_holds_the_actor_stops_with_its_turn(deploy, caplog):
     module, customers = deploy()
     customers["a"].leave_tasks()
     assert module.events == ["own cancelled"]
@@ -194,7 +194,7 @@ def test_a_turn_in_the_shared_loop_can_be_seen_and_cancelled(deploy):
     assert customers["a"].read() == 0
 
 
-def test_the_steps_of_a_host_end_with_it(island, deploy):
+def test_a_hosts_steps_stop_with_it(island, deploy):
     module, customers = deploy()
     customers["a"].hang.start()
     until(lambda: module.events)

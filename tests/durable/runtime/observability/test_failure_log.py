@@ -137,13 +137,13 @@ def test_a_message_is_logged_when_it_dies(orders, logged, caplog):
 
 
 @pytest.mark.filterwarnings("ignore:the message")
-def test_a_message_that_dies_at_once_has_no_second_record(orders, logged, caplog):
+def test_a_message_that_dies_immediately_has_no_second_record(orders, logged, caplog):
     orders["a"].refuse.send()
     assert logged() == caplog.records != []
 
 
 @pytest.mark.filterwarnings("ignore:the message")
-def test_a_run_that_cannot_begin_and_a_handler_that_fails_are_logged(orders, logged):
+def test_a_run_that_cannot_start_and_a_handler_that_fails_are_logged(orders, logged):
     orders["a"].place.options(run_id="unhandled").start().signal("go")
     assert [each.getMessage() for each in logged()] == [
         "the run 'unhandled' of orders['a'].place has failed",

@@ -90,7 +90,7 @@ def test_concurrent_runs_and_steps_keep_their_lines(new_host):
         assert sorted(host.output(run).decode().split()) == [key.upper() * 9, key * 9]
 
 
-def test_text_and_bytes_come_back_as_they_were_written(new_host):
+def test_strings_and_bytes_come_back_as_they_were_written(new_host):
     host = new_host()
     host.writers["a"].plain("of no run")
     run = host.writers["a"].steps.start(["a\n\n  b", b"\xff\n", '{"no json}\n'])

@@ -241,7 +241,7 @@ def test_a_run_is_one_trace_with_its_steps_and_children(
 
 
 @pytest.mark.parametrize("way", ["call", "send", "delayed", "large start", "large call"])
-def test_each_way_to_begin_a_run_keeps_the_trace(
+def test_each_way_to_start_a_run_keeps_the_trace(
     island: Any, orders: Any, exported: Any, way: str
 ) -> None:
     method = orders[0].simple
@@ -262,7 +262,7 @@ def test_each_way_to_begin_a_run_keeps_the_trace(
 
 
 @pytest.mark.parametrize("way", ["__call__", "send", "start"])
-def test_the_largest_arguments_have_room_for_the_header(
+def test_the_largest_arguments_have_space_for_the_header(
     orders: Any, exported: Any, way: str
 ) -> None:
     overhead = len(pickle.dumps(((bytes(MESSAGE_BYTES),), {}), 5)) - MESSAGE_BYTES
@@ -271,7 +271,7 @@ def test_the_largest_arguments_have_room_for_the_header(
     assert outcomes(ended(exported, "run orders.simple")) == [("completed", True)]
 
 
-def test_large_results_begin_no_traces(orders: Any, exported: Any) -> None:
+def test_large_results_start_no_traces(orders: Any, exported: Any) -> None:
     exported.clear()
     orders[0].large.start().result(LIMIT_S)
     ended(exported, "run orders.large")
@@ -287,7 +287,7 @@ def test_a_replicated_method_passes_no_trace_on(island: Any, orders: Any, export
     assert run.parent is None
 
 
-def test_the_run_of_a_timer_begins_a_trace_that_its_continuation_keeps(
+def test_the_run_of_a_timer_starts_a_trace_that_its_continuation_keeps(
     island: Any, orders: Any, exported: Any
 ) -> None:
     exported.clear()
@@ -444,7 +444,7 @@ def test_calls_from_other_traces_are_the_same_calls(orders: Any, exported: Any) 
     assert len(named(exported, "run orders.simple")) == 3
 
 
-def test_tracing_can_begin_during_a_run(
+def test_tracing_can_start_during_a_run(
     island: Any, orders: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = orders[0].phases.start()

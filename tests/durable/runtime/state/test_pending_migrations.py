@@ -102,7 +102,7 @@ def test_a_deterministic_migration_causes_no_warning(release, caplog, migration)
     assert not warnings_in(caplog)
 
 
-def test_a_migration_that_is_stored_at_once_runs_once(release, caplog):
+def test_a_migration_that_is_stored_immediately_runs_once(release, caplog):
     chat, run = release(f"{NEW_ID}; note('migrated')")
     end(run)
     chat.read()

@@ -97,6 +97,6 @@ def test_a_retry_resets_the_replaced_output_only_with_its_step(writer):
     assert [item.value for item in run.follow() if item.step] == ["good", None, "good"]
 
 
-def test_a_step_must_have_ended(writer):
+def test_a_step_must_have_finished(writer):
     with pytest.raises(paxos_ray.InvalidArgument, match="write, which has not ended"):
         writer.hurry()

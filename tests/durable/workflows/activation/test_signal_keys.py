@@ -118,7 +118,7 @@ def test_a_run_with_too_many_keys_drops_the_oldest_after_a_day(island, start, mo
     assert outside.notes == list("abcdb")
 
 
-def test_a_full_island_refuses_only_new_keys(island, start):
+def test_a_full_island_rejects_only_new_keys(island, start):
     run = start(COLLECT, bytes(2 << 20))
     pay(run)
     island.advance(0)

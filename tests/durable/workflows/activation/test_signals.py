@@ -27,7 +27,7 @@ def test_signals_that_a_run_leaves_are_reported(island, start, caplog):
     assert f"the run {run.id!r} of orders['a'] ended with unread signals: 'item'" in caplog.text
 
 
-def test_a_run_that_is_ended_by_force_reports_its_signals(island, start):
+def test_a_forcibly_stopped_run_reports_its_signals(island, start):
     run = start("await context().receive('go'); await context().receive('never')")
     run.signal("go", 1)
     run.signal("go", 2)
@@ -38,7 +38,7 @@ def test_a_run_that_is_ended_by_force_reports_its_signals(island, start):
     assert unread(run) == [("go", 2)]
 
 
-def test_a_run_that_never_began_reports_its_signals(island, deploy):
+def test_a_run_that_never_started_reports_its_signals(island, deploy):
     actor = deploy("await context().receive('go')")["a"]
     reaches(actor.place.start(), "waiting")
     queued = actor.place.start()
@@ -189,7 +189,7 @@ def test_a_step_of_a_continuation_is_another_step(island, start):
         ("context().delete(); context().continue_as_new()", paxos_ray.NoContext),
     ],
 )
-def test_a_continuation_is_refused(start, body, error):
+def test_a_continuation_is_rejected(start, body, error):
     with pytest.raises(error):
         start(body).result(SOON_S)
 

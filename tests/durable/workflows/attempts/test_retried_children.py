@@ -59,7 +59,7 @@ def test_each_retry_of_the_parent_retries_the_child_once(island, start, wait):
     assert len(run.children()) == 1
 
 
-def test_a_retry_reaches_a_child_whose_error_a_cancelled_step_has_got(island, start):
+def test_a_retry_reaches_a_child_whose_error_a_cancelled_step_received(island, start):
     body = """
 async def wait(child):
     try:
@@ -106,7 +106,7 @@ def test_no_attempt_is_made_if_the_child_would_run_no_step(island, deploy, start
     assert "no further attempt" in attempt.error
 
 
-def test_a_retry_reaches_a_child_whose_method_was_mended(island, deploy, start):
+def test_a_retry_reaches_a_child_whose_method_was_fixed(island, deploy, start):
     run = failed(island, start(family(WAITS[0], child="return 1 / 0")))
     deploy(family(WAITS[0], child="return 1"))
     run.retry()

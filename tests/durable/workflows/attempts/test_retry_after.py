@@ -48,6 +48,6 @@ def test_it_changes_only_the_pause(island, start, pause_s, options, attempts):
 
 
 @pytest.mark.parametrize("pause_s", [-1, "30", float("nan"), None])
-def test_a_wrong_pause_is_refused(start, pause_s):
+def test_an_invalid_delay_is_rejected(start, pause_s):
     with pytest.raises(paxos_ray.InvalidArgument, match="the pause must be"):
         start(BUSY.format(kind="def", options=""), pause_s).result(SOON_S)

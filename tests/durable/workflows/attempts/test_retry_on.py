@@ -21,7 +21,7 @@ FAILING = """
 
 
 @pytest.mark.parametrize("kind", ["def", "async def"])
-def test_only_the_chosen_errors_get_further_attempts(deploy, kind):
+def test_only_the_chosen_errors_are_retried(deploy, kind):
     cases = [
         ("ConnectionError", "ConnectionResetError()", 3),
         ("ConnectionError", "Declined()", 1),
@@ -42,7 +42,7 @@ def test_only_the_chosen_errors_get_further_attempts(deploy, kind):
         assert len(run.steps()[0].attempts) == attempts, (retry_on, error)
 
 
-def test_a_predicate_that_raises_ends_the_attempts_with_the_error_of_the_step(start):
+def test_a_predicate_that_raises_stops_the_attempts_with_the_steps_error(start):
     run = start(FAILING.format(kind="def", error="Declined()", retry_on="lambda e: e.status"))
     assert run.result(SOON_S) == "Declined"
     (attempt,) = run.steps()[0].attempts
@@ -71,7 +71,7 @@ def test_a_timeout_is_chosen_like_any_error(island, start, retry_on, attempts):
     assert len(run.steps()[0].attempts) == attempts
 
 
-def test_bad_choices_are_refused():
+def test_bad_choices_are_rejected():
     async def later(_error):
         return True
 

@@ -88,7 +88,7 @@ def test_an_undo_waits_for_the_booking_even_beyond_its_grace(island, give_up, ca
 
 @pytest.mark.parametrize("then", ["raise", "await context().receive('never')"])
 @pytest.mark.parametrize("way", BOOKINGS)
-def test_an_unmarked_step_begins_at_once_and_causes_a_warning(give_up, caplog, way, then):
+def test_an_unmarked_step_starts_immediately_and_causes_a_warning(give_up, caplog, way, then):
     run = give_up(BOOKINGS[way], options="", then=then)
     assert (outside.notes, warnings_in(caplog)) == (["unbook"], [])
     outside.release("hotel")
@@ -105,7 +105,7 @@ def test_an_unmarked_step_begins_at_once_and_causes_a_warning(give_up, caplog, w
         "await asyncio.gather(booking(book, 'hotel'), fall_back())",
     ],
 )
-def test_further_attempts_and_other_branches_cause_no_warning(island, start, caplog, booking):
+def test_later_attempts_and_other_branches_cause_no_warning(island, start, caplog, booking):
     fall_back = """
         async def fall_back():
             try: await step(decline)
@@ -133,7 +133,7 @@ def test_a_branch_that_books_after_the_undo_causes_a_warning(island, start, capl
     assert "asyncio.TaskGroup" in until(lambda: warnings_in(caplog))[0]
 
 
-def test_an_undo_waits_for_further_attempts_and_for_a_limit(island, start):
+def test_an_undo_waits_for_later_attempts_and_for_a_limit(island, start):
     outside.faults.add("hotel")
     booking = GATHER.replace("booking(", "booking.options(attempts=2, pause_s=60, limit='one')(")
     body = source(booking, options="undo=True, limit='one'")
@@ -407,7 +407,7 @@ def test_undos_behind_the_child_of_a_process_are_let_go_together(island, leave_d
 
 
 @pytest.mark.parametrize("way", DETACHED_WAITS)
-def test_an_undo_ignores_the_waits_of_a_process_that_have_ended(island, start, way):
+def test_an_undo_ignores_the_finished_waits_of_a_process(island, start, way):
     hotels = island.actors("hotels", Hotel)
     booking = f"await booking(lambda: ({DETACHED_WAITS[way]}, x.book.start(), 1 / 0))"
     run = start(source(booking, detached=True), hotels["h"])
@@ -441,7 +441,7 @@ def test_a_process_that_outlasts_its_run_leaves_no_rows(island, start):
     assert noted_callees(island) == 0
 
 
-def test_advance_waits_for_an_undo_whose_child_has_ended(island, start, monkeypatch):
+def test_advance_waits_for_an_undo_whose_child_has_finished(island, start, monkeypatch):
     async def slowly(*args, taken_run=callee_waits.taken_run):
         run = await taken_run(*args)
         await asyncio.sleep(0.5)

@@ -116,7 +116,7 @@ def test_deleting_a_run_frees_the_keys_that_were_kept_for_a_retry(island, start,
     assert [increment.options(idempotency_key=key)() for key in ("later", "earlier")] == [2, 1]
 
 
-def test_a_run_says_that_it_waits_for_room_and_then_goes_on(island, start):
+def test_a_run_says_that_it_waits_for_space_and_then_continues(island, start):
     run = start("await asyncio.sleep(1); await step(note, 'pay')")
     reaches(run, "waiting")
     island.map("ballast").put("a", bytes(3 << 20))
@@ -234,7 +234,7 @@ def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, 
     assert run.result(SOON_S) == "new"
 
 
-def test_a_paused_run_says_which_running_step_the_code_lacks(deploy, start):
+def test_a_paused_run_says_which_running_step_the_code_is_missing(deploy, start):
     run = start("await step(hang, 'old')", drain_s=0.1)
     outside.wait("old")
     deploy("await context().receive('go')")
@@ -335,7 +335,7 @@ def test_a_name_of_several_running_steps_restarts_none(start):
         "while not task.done(): await asyncio.wait([task], timeout=0)",
     ],
 )
-def test_a_method_that_polls_fails_and_can_be_mended(deploy, start, monkeypatch, loop):
+def test_a_method_that_polls_fails_and_can_be_fixed(deploy, start, monkeypatch, loop):
     monkeypatch.setattr("paxos_ray.durable.workflows.loop.MAX_CALLBACKS", 1_000)
     body = "await step(note, 'first'); task = asyncio.create_task(step(note, 'second'))\n"
     run = start(body + loop)

@@ -77,7 +77,7 @@ def test_a_child_behind_a_busy_actor_is_cancelled(island, parents, children, way
     assert root._family().total == len(root.children()) == (way != "send")
 
 
-def test_the_default_leaves_children_and_an_ended_run_leads_to_them(island, parents, children):
+def test_the_default_leaves_children_and_a_finished_run_leads_to_them(island, parents, children):
     root = parents["a"].bear.start((children["b"], "leave"), "start", parents["c"])
     (child,) = children_of(root)
     (grandchild,) = children_of(child)

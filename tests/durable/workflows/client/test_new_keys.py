@@ -97,7 +97,7 @@ def test_a_call_that_was_not_applied_is_not_listed(shops, start, caplog):
 
 
 @pytest.mark.parametrize("new_keys", [None, True])
-def test_a_step_that_was_cancelled_beside_it_counts_too(island, start, caplog, new_keys):
+def test_a_step_that_was_cancelled_alongside_it_counts_too(island, start, caplog, new_keys):
     body = """
         reserved = context().island.counter("reserved")
         async def book():
@@ -197,7 +197,7 @@ KEPT_CHILDREN = [
 
 
 @pytest.mark.parametrize(("wait", "from_step"), KEPT_CHILDREN)
-def test_new_keys_are_refused_until_a_kept_child_is_retried(island, start, wait, from_step):
+def test_new_keys_are_rejected_until_a_kept_child_is_retried(island, start, wait, from_step):
     run = fail(start, FAMILY.format(wait=wait))
     (child,) = run.children()
     with pytest.raises(paxos_ray.WrongRunState, match=f"reserve of the child '{child.id}'"):

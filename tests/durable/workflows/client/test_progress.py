@@ -158,7 +158,7 @@ def test_large_output_appears_as_its_size(jobs):
     assert sizes == [pytest.approx(10**6, abs=100)] * 3
 
 
-def test_the_runs_of_a_page_share_its_room(jobs, monkeypatch):
+def test_the_runs_of_a_page_share_its_space(jobs, monkeypatch):
     monkeypatch.setattr(run_methods, "_PAGE_OUTPUT_BYTES", 3_000)
     for key in "ab":
         jobs[key].emit("x" * 2_000)

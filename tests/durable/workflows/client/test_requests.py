@@ -134,7 +134,7 @@ def test_a_key_returns_the_first_reply_even_after_the_run_is_deleted(island, run
 
 
 @slow
-def test_a_key_lasts_while_its_request_is_unanswered(island, run):
+def test_a_key_lasts_while_its_request_is_pending(island, run):
     send(run, "later")
     send(run, "tea")
     island.advance(2.5 * HOUR)
@@ -160,7 +160,7 @@ def test_continue_as_new_keeps_unread_requests_and_fails_read_ones(run):
 
 @slow
 @pytest.mark.parametrize("ending", ["cancel", "force", "erase"])
-def test_a_waiting_caller_gets_an_error_when_the_run_ends(island, carts, run, ending):
+def test_a_waiting_caller_gets_an_error_when_the_run_finishes(island, carts, run, ending):
     with ThreadPoolExecutor() as pool:
         asked = pool.submit(run.ask, "never read", timeout_s=None)
         until(lambda: run.status().unread_signals)
@@ -184,7 +184,7 @@ def test_a_run_that_returns_without_replying_fails_the_request(run):
 
 @slow
 @pytest.mark.parametrize("goes_back", [False, True])
-def test_a_retry_answers_open_requests_and_keeps_earlier_replies(run, goes_back):
+def test_a_retry_responds_to_open_requests_and_keeps_earlier_replies(run, goes_back):
     assert ask_once(run, "tea") == 3
     outside.faults.add("milk")
     with pytest.raises(WrongRunState, match="failed before it replied"):
@@ -195,7 +195,7 @@ def test_a_retry_answers_open_requests_and_keeps_earlier_replies(run, goes_back)
 
 
 @slow
-def test_a_repeated_answer_does_not_reach_a_later_request_with_the_same_key(island, run):
+def test_a_repeated_response_does_not_reach_a_later_request_with_the_same_key(island, run):
     assert run.ask("add", "tea", idempotency_key="milk") == 3
     island.advance(2 * HOUR)
     outside.faults.add("milk")
@@ -307,7 +307,7 @@ def test_a_signal_cannot_have_the_reserved_name_of_a_request(run):
 
 
 @slow
-def test_unanswered_requests_are_bounded(island, run, monkeypatch):
+def test_pending_requests_are_bounded(island, run, monkeypatch):
     monkeypatch.setattr(open_requests, "MAX_OPEN_REQUESTS", 1)
     send(run, "later")
     with pytest.raises(paxos_ray.TooManyMessages, match="unanswered"):

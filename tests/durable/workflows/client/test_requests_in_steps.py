@@ -114,7 +114,7 @@ def retried(run):
 
 @in_host_and_detached
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_each_attempt_and_retry_asks_again_after_a_refusal(
+def test_each_attempt_and_retry_asks_again_after_a_rejection(
     island, desks, desk, detached, is_killed
 ):
     run = desks["a"].ask.start(desk, {"attempts": 3, "pause_s": 60, "detached": detached})
@@ -127,22 +127,22 @@ def test_each_attempt_and_retry_asks_again_after_a_refusal(
     assert asked() == 4
 
 
-def test_only_the_refused_request_is_repeated(desks, desk):
+def test_only_the_rejected_request_is_repeated(desks, desk):
     assert retried(desks["a"].perform.start("ask_twice", desk)) == ("flight", "hotel")
     assert (outside.notes.count("asked for flight"), asked()) == (1, 2)
 
 
-def test_a_wrapped_refusal_counts_as_the_failure(desks, desk):
+def test_a_wrapped_rejection_counts_as_the_failure(desks, desk):
     assert retried(desks["a"].perform.start("wrap_refusal", desk)) == "hotel"
 
 
-def test_a_handled_refusal_is_repeated(desks, desk):
+def test_a_handled_rejection_is_repeated(desks, desk):
     outside.faults.add("mailed")
     assert retried(desks["a"].perform.start("fail_for_another_reason", desk)) == "mailed"
     assert (asked(), outside.notes.count("waitlisted")) == (1, 2)
 
 
-def test_a_refusal_stands_after_further_calls_until_a_retry_with_new_keys(island, desks, desk):
+def test_a_rejection_stands_after_later_calls_until_a_retry_with_new_keys(island, desks, desk):
     seats = island.counter("seats")
     run = desks["a"].perform.start("compensate", desk, seats)
     with pytest.raises(SoldOut):
@@ -152,7 +152,7 @@ def test_a_refusal_stands_after_further_calls_until_a_retry_with_new_keys(island
     assert (run.result(SOON_S), seats.value(), asked()) == ("hotel", 1, 2)
 
 
-def test_a_retry_from_the_step_does_not_list_the_refused_request_as_kept(desks, desk, caplog):
+def test_a_retry_from_the_step_does_not_list_the_rejected_request_as_kept(desks, desk, caplog):
     run = desks["a"].ask.start(desk, {})
     reaches(run, "failed")
     outside.faults.clear()
@@ -161,14 +161,14 @@ def test_a_retry_from_the_step_does_not_list_the_refused_request_as_kept(desks, 
     assert "by the step ask" not in caplog.text
 
 
-def test_an_explicit_key_keeps_its_refusal(desks, desk):
+def test_an_explicit_key_keeps_its_rejection(desks, desk):
     with pytest.raises(SoldOut):
         retried(desks["a"].ask.start(desk, {}, idempotency_key="order 1"))
     assert asked() == 1
 
 
 @pytest.mark.parametrize("interruption", ["crash", "timeout"])
-def test_a_refusal_that_was_not_recorded_stands(island, desks, desk, interruption):
+def test_a_rejection_that_was_not_recorded_stands(island, desks, desk, interruption):
     attempts = 1 if interruption == "crash" else 2
     run = desks["a"].perform.start("hang_after_refusal", desk, attempts=attempts, timeout_s=60)
     outside.wait("refused")
@@ -183,7 +183,7 @@ def test_a_refusal_that_was_not_recorded_stands(island, desks, desk, interruptio
     assert asked() == 1
 
 
-def test_a_refusal_stands_below_the_feature_level(desks, desk, monkeypatch):
+def test_a_rejection_stands_below_the_feature_level(desks, desk, monkeypatch):
     monkeypatch.setattr(Feature, "REFUSALS", LEVEL + 1)
     with pytest.raises(SoldOut):
         retried(desks["a"].ask.start(desk, {}))

@@ -72,7 +72,7 @@ def test_filters_combine_and_a_page_is_filled_by_several_queries(island, agents,
     assert agents.runs(key="3") == agents.runs(method="delegate") == agents.runs([], key=3) == []
 
 
-def test_a_run_that_began_before_an_outage_is_found_by_its_end_and_by_its_id(island, agents):
+def test_a_run_that_started_before_an_outage_is_found_by_its_end_time_and_its_id(island, agents):
     before = reaches(agents["ann"].answer.options(run_id="17").start(0), "failed")
     during = reaches(agents["bob"].answer_later.options(run_id="17").start(0), "waiting")
     island.advance(1_800_000)
@@ -107,7 +107,7 @@ def test_a_run_that_waits_for_max_runs_is_found_as_queued(island):
     assert keys(refunds.runs(method="request")) == ["bob", "ann"]
 
 
-def test_a_filter_that_cannot_be_read_is_refused(agents):
+def test_a_filter_that_cannot_be_read_is_rejected(agents):
     wrong = {
         "since": ("monday", "5/17", "", 17, timedelta(days=1), "0001-01-01T00:00+01:00"),
         "until": ("2026-13-01",),

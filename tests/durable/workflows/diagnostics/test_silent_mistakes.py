@@ -132,7 +132,7 @@ def test_such_a_signal_never_has_a_large_value_that_no_run_would_keep(island, me
     assert not island.messages.dead()
 
 
-def test_such_signals_do_not_fill_the_room_for_messages(island, monkeypatch):
+def test_such_signals_do_not_fill_the_space_for_messages(island, monkeypatch):
     monkeypatch.setattr(message_router, "MAX_DEAD_SIGNALS", 2)
     deploy(island)["a"].notify(*"uvwxyz")
     assert len(island.messages.dead()) == 2
@@ -191,7 +191,7 @@ def test_only_the_actors_in_the_queue_of_a_full_limit_count_as_queued(island):
 
 
 @pytest.mark.parametrize("method", ["is_ready", "is_done"])
-def test_the_error_of_a_further_attempt_says_that_its_answers_were_old(island, method):
+def test_the_error_of_another_attempt_says_that_its_responses_were_old(island, method):
     run = deploy(island)["a"].poll.start(method)
     with pytest.raises(ValueError, match="not yet"):
         run.result(SOON_S)

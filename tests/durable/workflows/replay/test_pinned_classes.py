@@ -238,7 +238,7 @@ def test_a_file_that_changes_before_a_deployment_pauses_a_run(program, deploy, p
 
 
 @pytest.mark.parametrize("is_replayed", [False, True])
-def test_the_run_goes_on_with_its_earlier_file(island, program, deploy, prompts, is_replayed):
+def test_the_run_continues_with_its_earlier_file(island, program, deploy, prompts, is_replayed):
     run = begin(deploy(program(IMPORTING.format(pinned=True))), "ann", "at once")
     if is_replayed:
         island.kill_hosts()

@@ -121,7 +121,7 @@ def kept_versions(island):
 
 
 @pytest.mark.parametrize("detached", [False, True])
-def test_runs_of_three_versions_finish_beside_each_other(island, release, detached):
+def test_runs_of_three_versions_finish_alongside_each_other(island, release, detached):
     runs = [begin(release("old", detached=detached), "ann")]
     runs.append(begin(release("new", detached=detached, **OTHER), "bob"))
     chats = release("newest", method="renamed")

@@ -277,7 +277,7 @@ def test_a_pinned_run_matches_the_fields_of_newer_values_by_name(program, deploy
     assert run.result() == ("ann", "payer")
 
 
-def test_a_move_does_not_wait_for_room_on_a_full_island(island, code, deploy):
+def test_a_move_does_not_wait_for_space_on_a_full_island(island, code, deploy):
     body = "await asyncio.sleep(1)", "await step(ask)"
     run = begin(deploy(code(*body)))
     chats = deploy(code(*body, field="words"))

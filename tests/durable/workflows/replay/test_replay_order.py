@@ -82,7 +82,7 @@ def test_earlier_journals_keep_finished_tasks_in_the_order_of_a_set():
     assert task.result() == [0, 1, 2, 3]
 
 
-def test_earlier_journals_keep_that_order_beside_a_coroutine():
+def test_earlier_journals_keep_that_order_alongside_a_coroutine():
     async def main():
         tasks = [asyncio.create_task(asyncio.sleep(0, number)) for number in range(4)]
         await asyncio.gather(*tasks)

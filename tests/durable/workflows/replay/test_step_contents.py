@@ -101,7 +101,7 @@ def test_new_code_that_skips_a_record_pauses_the_run(island, code, begin, kind):
         "context().actors['b'].add.send(Cart(id))",
     ],
 )
-def test_a_record_counts_wherever_it_is_and_beside_any_field(code, begin, call):
+def test_a_record_counts_wherever_it_is_and_alongside_any_field(code, begin, call):
     run = begin(FIRST.format(0) + call)
     code(FIRST.format(1) + call)
     assert "Cart.id in " in error_of(run)
@@ -131,7 +131,7 @@ CLOCK = "await step(charge, 5, Cart(f'{}/day {{len(outside.faults)}}'))"  # a fa
 
 
 @pytest.mark.parametrize("version", [2, 3, journal.VERSION], ids=["0.12", "0.13", "present"])
-def test_a_text_with_the_date_counts_like_any_other(island, code, begin, monkeypatch, version):
+def test_a_string_with_the_date_counts_like_any_other(island, code, begin, monkeypatch, version):
     monkeypatch.setattr(journal, "VERSION", version)
     run = begin(EXPORT.format("sales", TODAY))
     orders = code(EXPORT.format("refunds", TODAY))
@@ -139,7 +139,7 @@ def test_a_text_with_the_date_counts_like_any_other(island, code, begin, monkeyp
     assert "Cart.id in the argument `cart` differs" in problem.error == error_of(run)
 
 
-def test_a_text_with_the_date_counts_in_a_retry(island, code):
+def test_a_string_with_the_date_counts_in_a_retry(island, code):
     run = code(EXPORT.format("sales", TODAY) + "; 1 / 0")["a"].place.start()
     reaches(run, "failed")
     code(EXPORT.format("refunds", TODAY))
@@ -215,7 +215,7 @@ def test_a_clock_can_reach_the_value_that_a_later_step_had(code, begin):
         ("Private(); cart._id = id", "Private._id"),
     ],
 )
-def test_content_counts_in_any_container_and_beside_a_timestamp(code, begin, made, named):
+def test_content_counts_in_any_container_and_alongside_a_timestamp(code, begin, made, named):
     private = DATACLASS + "\nclass Private(pydantic.BaseModel):\n    _id: int = 0"
     body = f"cart = {made}; await step(charge, 5, cart)"
     run = begin(FIRST.format(0) + body, private)
@@ -277,7 +277,7 @@ def test_a_model_can_stop_comparing_a_field(code, begin):
     assert goes_on(run)
 
 
-def test_the_same_code_goes_on_with_a_warning(island, begin, caplog):
+def test_the_same_code_continues_with_a_warning(island, begin, caplog):
     run = begin("await step(charge, 5, Cart(len(outside.faults)))")
     outside.faults.add("as if the name of the node had changed")
     island.kill_hosts()
@@ -310,7 +310,7 @@ def test_steps_that_change_places_pause_the_run_even_with_the_same_code(island, 
     assert "Cart.id" in error_of(run)
 
 
-def test_a_retry_can_pass_mended_content(code):
+def test_a_retry_can_pass_fixed_content(code):
     body = "await step(charge, 5, Cart(0)); await step(lambda cart: 1 / cart.id, Cart({}))"
     run = code(body.format(0))["a"].place.start()
     reaches(run, "failed")
@@ -350,7 +350,7 @@ def test_a_large_argument_is_not_read_for_each_step(monkeypatch, make):
     assert (reader.read(value), read) == (digests, [])
 
 
-def test_a_cycle_ends_and_few_large_values_are_kept():
+def test_a_cycle_terminates_and_few_large_values_are_kept():
     reader = field_digests.FieldReader(actor=None)
     for _ in range(20):
         catalog = Catalog(list(range(2_000)))

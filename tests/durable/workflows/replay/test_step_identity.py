@@ -48,7 +48,7 @@ def test_as_completed_of_an_iterator_gives_each_step_its_own_result(island, star
 
 
 @pytest.mark.parametrize("wait", ["await thread", "await asyncio.wait_for(thread, 3_600)"])
-def test_a_thread_of_anyio_is_refused_before_it_works(start, wait):
+def test_an_anyio_thread_is_rejected_before_it_runs(start, wait):
     pytest.importorskip("anyio")
     run = start(f"import anyio; thread = anyio.to_thread.run_sync(note, 1); {wait}")
     with pytest.raises(paxos_ray.NestedCall, match=r"used a thread.*Make that a step"):
@@ -68,7 +68,7 @@ def test_a_thread_cannot_be_tied_to_a_task(start):
 
 
 @pytest.mark.may_log("a thread cannot wake the method")
-def test_a_thread_that_calls_the_loop_is_refused_and_logged(start, caplog):
+def test_a_thread_that_calls_the_loop_is_rejected_and_logged(start, caplog):
     start("""
         def wake(loop):
             try:
@@ -218,7 +218,7 @@ def add_a_field(deploy, kind, field):
         ("pydantic", "pydantic.Field(default_factory=tuple)"),
     ],
 )
-def test_a_run_goes_on_when_a_record_gains_a_field_with_a_default(deploy, kind, default):
+def test_a_run_continues_when_a_record_gains_a_field_with_a_default(deploy, kind, default):
     assert add_a_field(deploy, kind, f"units: tuple = {default}").result(SOON_S) == "done"
 
 

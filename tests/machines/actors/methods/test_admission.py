@@ -58,7 +58,7 @@ def of(tenant, priority=0):
     return {"attributes": (tenant, priority, None)}
 
 
-def test_runs_begin_by_priority_and_then_by_the_turns_of_tenants(group):
+def test_runs_start_by_priority_and_then_by_the_turns_of_tenants(group):
     assert group.ask("held_runs", ["sa"]) is None
     limit(group, 1)
     running = group.begin("first")
@@ -91,7 +91,7 @@ def test_a_tenant_at_its_bound_is_passed_over(group, tenant):
     assert runs[2].state == RUNNING
 
 
-def test_stopped_admission_lets_only_handlers_and_awaited_runs_begin(new_group):
+def test_stopped_admission_lets_only_handlers_and_awaited_runs_start(new_group):
     group = new_group(**handled_by("mend"))
     limit(group, gpu=(1, 0, MINUTE))
     failing = group.begin("a")
@@ -184,7 +184,7 @@ def test_the_run_of_a_call_is_admitted_under_the_tenant_of_its_parent(group):
     assert (waiting.state, called.state) == (RUNNING, QUEUED)
 
 
-def test_an_offer_reserves_room_for_the_first_step_that_waits(group):
+def test_an_offer_reserves_capacity_for_the_first_step_that_waits(group):
     limit(group, gpu=(1, 0, MINUTE))
     runs = a, b, c, d = [group.begin(key) for key in "abcd"]
     assert takes(a, "1")

@@ -105,7 +105,7 @@ def test_a_failed_run_among_many_keeps_its_actor_until_it_is_deleted(group, monk
     assert [questions(group, ms) for ms in (KEEP_MS - 1, 1, 0, 0)] == [0, 0, 0, 1]
 
 
-def test_questions_take_a_tenth_of_the_room_for_messages(group):
+def test_questions_take_a_tenth_of_the_space_for_messages(group):
     keys = "sa", "sb", "sc", "sd", "se"
     for key in keys:
         store(group, key)

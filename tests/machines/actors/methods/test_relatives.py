@@ -194,7 +194,7 @@ def test_a_pinned_child_moves_only_to_code_that_its_parent_was_allowed(group, pa
     assert child.version.is_moving == (case == "allowed")
 
 
-def test_an_error_that_a_parent_has_got_raises_no_alarm_and_is_not_retried(group, parent):
+def test_an_error_that_a_parent_received_raises_no_alarm_and_is_not_retried(group, parent):
     def alarm():
         return [key for key, *_ in group.summary("stuck")]
 
@@ -271,7 +271,7 @@ def test_a_run_expires_only_when_its_last_holder_has_let_go(new_group, end):
     assert not any(run.exists for run in runs)
 
 
-def test_a_retained_run_is_deleted_by_its_holder_or_by_force_or_later(group, parent):
+def test_a_retained_run_is_deleted_by_its_holder_forcibly_or_later(group, parent):
     runs = [group.begin(key, holder=parent.holder).to(FAILED) for key in "abcde"]
     with pytest.raises(WrongRunState, match="was not deleted"):
         runs[0].change("delete_run")

@@ -71,7 +71,7 @@ def test_a_start_is_checked_unless_a_method_has_committed_it(new_group):
     assert run.begin().signal(), "the messages that fill the backlog may wait for this run"
 
 
-def test_a_full_island_refuses_programs_and_says_so_in_the_notes(group):
+def test_a_full_island_rejects_callers_and_says_so_in_the_notes(group):
     runs = group.start("a"), group.begin("b").to(RUNNING, note="x"), group.begin("c").to(WAITING)
     failed = group.begin("d").to(FAILED)
     group.fill_island()
@@ -124,7 +124,7 @@ def test_a_listing_has_the_end_of_each_output(new_group):
     assert [key for key, *_ in group.ask("runs", [RUNNING, RUNNING], 4, 2)] == ["s2", "s1"]
 
 
-def test_output_from_before_a_continuation_makes_room(group, monkeypatch):
+def test_output_from_before_a_continuation_frees_space(group, monkeypatch):
     monkeypatch.setattr(old_output, "MAX_RUN_BYTES", 45_000)
     rows = [bytes([n]) * 10_000 for n in range(6)]
     run = group.start("a").begin(output=tuple(rows[:3])).to(CONTINUED, entries=(b"new",))
@@ -153,7 +153,7 @@ def test_each_commit_replaces_the_timer_of_a_run(group):
     assert (mail.method, mail.payload) == (RUN_TIMER, b"%d" % group.now_ms)
 
 
-def test_a_run_ends_if_its_message_goes_before_it_has_begun(group):
+def test_a_run_ends_if_its_message_is_dropped_before_it_starts(group):
     run = group.start("a")
     group.take_mail("sa", rows.FAILED)
     assert run.state == QUEUED
@@ -292,9 +292,7 @@ def test_by_default_a_run_is_kept_for_a_day_unless_it_has_failed(group):
 @pytest.mark.parametrize(
     ("state", "name"), [(COMPLETED, "keep_runs_s"), (FAILED, "keep_failed_runs_s")]
 )
-def test_a_new_time_applies_to_the_runs_that_have_ended(
-    new_group, monkeypatch, state, name, before_s
-):
+def test_a_new_time_applies_to_finished_runs(new_group, monkeypatch, state, name, before_s):
     monkeypatch.setattr(expiry, "SWEPT_PER_ENTRY", 2)
     group = new_group(**{name: before_s})
     runs = [Run(group, "sa", id).begin(state) for id in "12345"]
@@ -306,7 +304,7 @@ def test_a_new_time_applies_to_the_runs_that_have_ended(
 
 @pytest.mark.parametrize("before_s", [1, 100])
 @pytest.mark.parametrize("level", [Feature.CHANGED_KEEPING - 1, Feature.CHANGED_KEEPING])
-def test_below_its_level_a_run_keeps_the_time_that_it_has_got(new_group, level, before_s):
+def test_below_its_level_a_run_keeps_the_time_that_it_received(new_group, level, before_s):
     group = new_group(level=level, keep_runs_s=before_s)
     run = group.begin("a").to(COMPLETED)
     group.upgrade(keep_runs_s=5)
@@ -436,7 +434,7 @@ def test_a_search_finds_runs_on_both_sides_of_the_edges_of_its_blocks(group):
         assert found(since_ms=created_ms, until_ms=created_ms + 1) == [number]
 
 
-def test_a_retried_run_of_a_timer_makes_no_room_for_a_failed_one(group, monkeypatch):
+def test_a_retried_run_of_a_timer_frees_no_space_for_a_failed_one(group, monkeypatch):
     monkeypatch.setattr(timer_runs, "MAX_FAILED_OF_TIMER", 1)
     group.set_timer("sa", 7, AFTER, 10, 10, "job", "work")
     runs = []

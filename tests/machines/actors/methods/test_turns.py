@@ -138,7 +138,7 @@ def test_a_new_owner_learns_which_turns_may_have_killed_hosts(group):
     assert claim() == (3, 2, {}, 3)
 
 
-def test_each_change_of_an_owner_begins_an_epoch(group):
+def test_each_change_of_an_owner_starts_an_epoch(group):
     assert group.fetch("epoch", 0) == ("jobs-1", 1)
     for stranger in ("", "z"):
         group.change("release", stranger, [0])
@@ -186,7 +186,7 @@ def test_the_status_has_the_declared_number_of_hosts(group):
     "kind",
     ["state and failure", "items", "journal and version", "result or quota", "mail", "replies"],
 )
-def test_an_answer_ends_after_a_megabyte(group, kind):
+def test_a_response_is_cut_off_after_a_megabyte(group, kind):
     large = bytes(10_000)
     slot = slot_of("sa")
     group.change("register", "c")
@@ -210,7 +210,7 @@ def test_an_answer_ends_after_a_megabyte(group, kind):
     assert len(group.ask("fetch", [(kind, *request)] * 200)) == count
 
 
-def test_malformed_arguments_are_refused(group):
+def test_malformed_arguments_are_rejected(group):
     run = Run(group, "sa", "r")
     for fields in (
         {"entries": ("text",)},
@@ -299,7 +299,7 @@ def test_malformed_arguments_are_refused(group):
         ("view", "jobs-1"),
     ],
 )
-def test_answers_without_content_count_towards_the_limit_too(group, monkeypatch, asked):
+def test_empty_responses_count_toward_the_limit_too(group, monkeypatch, asked):
     for limit, count in ((200, 2), (201, 3)):
         monkeypatch.setattr("paxos_ray.machines.actors.methods.fetch_methods.LOAD_BYTES", limit)
         assert len(group.ask("fetch", [asked] * 9)) == count

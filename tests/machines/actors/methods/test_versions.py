@@ -96,7 +96,7 @@ def test_code_stays_for_open_runs_and_for_pinned_ones_that_have_failed(group):
     assert group.fetch("state and failure", "sa") == (b"state", 1, b"")
 
 
-def test_a_run_begins_with_the_code_of_its_host(group):
+def test_a_run_starts_with_the_code_of_its_host(group):
     assert not group.fetch("outdated", 0)
     group.deploy()
     assert group.fetch("outdated", 0)
@@ -159,7 +159,7 @@ def test_a_host_gets_the_version_and_the_tenant_of_a_journal_only_if_they_matter
     assert fetch(run)[5:] == (RunVersion(1),)
 
 
-def test_only_begun_runs_are_resumed(group):
+def test_only_started_runs_are_resumed(group):
     runs = [group.begin(state).to(state) for state in (RUNNING, PAUSED, WAITING, FAILED)]
     group.replace_host()
     assert [len(run.mail) for run in runs] == [1, 1, 0, 0]
