@@ -128,7 +128,7 @@ PINS = re.compile(r"PYTHON=(\d+\.\d+\.\d+) RAY=(\d+\.\d+\.\d+);")
 
 
 def test_all_nodes_have_the_same_python_and_ray(config: Config, tmp_path: Path) -> None:
-    """Ray refuses nodes with other versions, and nodes are set up at different times."""
+    """Ray rejects nodes with other versions, and nodes are set up at different times."""
     (install,) = (each for each in config["setup_commands"] if "uv pip install" in each)
     (pins,) = PINS.findall(FILE.read_text())
     python, ray = pins

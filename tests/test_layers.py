@@ -112,7 +112,7 @@ def layer_of(module: str) -> str:
 
 
 def imported(source: str, module: str, is_package: bool) -> Iterator[tuple[int, str]]:
-    """The line and the absolute dotted name of each import in a source text.
+    """The line and the absolute dotted name of each import in source code.
 
     `from paxos_ray import core, launch` yields `paxos_ray.core`, because core is a layer, and
     `paxos_ray`.
@@ -139,7 +139,7 @@ def imported(source: str, module: str, is_package: bool) -> Iterator[tuple[int, 
 
 
 def violations(source: str, module: str, is_package: bool = False) -> list[str]:
-    """One sentence for each forbidden import in a source text."""
+    """One sentence for each forbidden import in source code."""
     layer = layer_of(module)
     pure = next((each for each in PURE if f"{module}.".startswith(f"{PACKAGE}.{each}.")), None)
     wrong = []
@@ -302,7 +302,7 @@ def test_a_planted_cycle_is_found() -> None:
 
 
 def imported_test_files(source: str) -> list[str]:
-    """The names of the test files that a source text imports, or has a program import."""
+    """The names of the test files that source code imports, or has a program import."""
     return [
         name
         for statement in re.findall(r"\b(?:from|import) tests\b(?:.*\([^)]*\)|.*)", source)
@@ -407,7 +407,7 @@ def test_allowed_imports(source: str, module: str, is_package: bool) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", LAYERS[: LAYERS.index("transport")])
 def test_pure_layers_load_without_ray(layer: str) -> None:
-    """Indirect imports count, too, above all those of `paxos_ray/__init__.py`."""
+    """Indirect imports count, too, especially the ones in `paxos_ray/__init__.py`."""
     code = f"import sys, paxos_ray.{layer}; sys.exit('ray' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False).returncode == 0
 

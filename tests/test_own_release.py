@@ -33,7 +33,8 @@ def install_other_release(site: Path) -> None:
     """As pip does it, which first moves the old files aside. Deleting them in place would fail
     whenever a running process caches bytecode in a folder that was just emptied.
 
-    The other release lacks one module and has a new one, and none of its modules can be loaded."""
+    The other release is missing one module and has a new one, and none of its modules can be
+    loaded."""
     (site / "paxos_ray").rename(site.with_name("replaced"))
     for source in [*PACKAGE.rglob("*.py"), PACKAGE / "new.py"]:
         if source.name != "typed_methods.py":

@@ -123,7 +123,7 @@ def test_islands_that_come_back(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Runs after the island of the other pages has ended, because it has the same name."""
+    """Runs after the island of the other pages has stopped, because it has the same name."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(ray, "init", lambda: None)
     run(page, {"__name__": "page"}, capsys)

@@ -130,7 +130,7 @@ def start(deploy):
 
 
 def received(run, kind="text"):
-    """All that a follower has got, even if it was reset."""
+    """Everything that a follower received, even if it was reset."""
     return "".join(item[kind] for item in emitted(run, kind))
 
 

@@ -50,7 +50,7 @@ DESK = """
 
 
 def request(port, path, body=None, key=None):
-    """The status and the JSON of the answer to a POST, or to a GET if there is no body."""
+    """The status and the JSON of the response to a POST, or to a GET if there is no body."""
     headers = {"Content-Type": "application/json"} | ({"Idempotency-Key": key} if key else {})
     with closing(HTTPConnection("127.0.0.1", port, timeout=LIMIT_S)) as connection:
         if body is None:

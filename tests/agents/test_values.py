@@ -1,4 +1,4 @@
-"""The results of tools reach the model and the messages as those of a plain agent do."""
+"""The results of tools reach the model and the messages as they do with a plain agent."""
 
 from __future__ import annotations
 
@@ -246,7 +246,7 @@ def test_a_file_is_stored_once_and_plain_values_need_no_pickle(island, project, 
 
 
 def test_a_class_of_a_pickled_deployment_has_its_json_form(island, monkeypatch):
-    """As in release 0.14, whose runs go on if new code lacks that class."""
+    """As in release 0.14, whose runs continue if new code is missing that class."""
     code = """
         def bill(): return Invoice(dueOn=DAY)
 

@@ -1,4 +1,4 @@
-"""A run starts its clients, and ends all of them. The cluster is a fake."""
+"""A run starts its clients, and stops all of them. The cluster is a fake."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class FakeLedger:
 
 
 class FakeTask:
-    """A task that ends when the ledger is closed."""
+    """A task that finishes when the ledger is closed."""
 
     def __init__(self, ledger: FakeLedger, arguments: tuple[Any, ...]) -> None:
         self.ledger = ledger

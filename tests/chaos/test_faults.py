@@ -97,7 +97,7 @@ class FakeTarget(Target):
         return self.current
 
     def begin(self, kind: str, part: str, draw: float = 0.0, majority: bool = False) -> str:
-        """Begin a fault. `undo.close` ends all that were begun."""
+        """Start a fault. `undo.close` reverts all started faults."""
         return FAULTS[kind](self, Strike(kind, part, draw, majority), self.undo.callback)
 
     def is_alive(self, node: str | None) -> bool:

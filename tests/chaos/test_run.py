@@ -63,7 +63,7 @@ def reading_log(chaos: Chaos) -> Iterator[None]:
 
 
 class FakeClientPool:
-    """Clients of one object. A test can set that they do not start, or get no answers."""
+    """Clients of one object. A test can set that they do not start, or get no responses."""
 
     starts = True
     answers = True

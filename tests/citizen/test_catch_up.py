@@ -35,8 +35,8 @@ OWNER = "coordinator"
 
 
 class Pair:
-    """The leader `a`, and `b`, which has the state but lacks ten batches of entries. `gap` is a
-    request to it with only the last one. `before_read` is called before each call of a donor."""
+    """The leader `a`, and `b`, which has the state but is missing ten batches of entries. `gap` is
+    a request to it with only the last one. `before_read` is called before each call of a donor."""
 
     def __init__(self, folder: Path) -> None:
         settings = Settings(storage=str(folder), storage_sync=False, timeout_ms=10**7)
@@ -79,7 +79,7 @@ class Pair:
         return SimpleNamespace(wait=lambda _: self.a._requests.answer(request))
 
     def send_gap(self) -> Any:
-        """Returns the reply, when the attempt that the request has begun is over."""
+        """Returns the reply once the attempt started by the request has finished."""
         reply = unseal(self.b.receive(seal(self.gap)))
         until(lambda: self.b.citizen.catch_up.progress is None)
         return reply

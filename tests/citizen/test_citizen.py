@@ -1,4 +1,4 @@
-"""A citizen without its actor: invalid messages are refused and change nothing."""
+"""A citizen without its actor: invalid messages are rejected and change nothing."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ def flip_a_key_of_the_table(own):
 
 
 def scan_step(voter):
-    """Returns whether the scan goes on."""
+    """Returns whether the scan continues."""
     own = voter.state.state_file
     own.submit(bool).result()
     return own._look_for_damage() != state_file.DAMAGE_SCAN_PAUSE_S

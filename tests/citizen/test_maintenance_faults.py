@@ -100,7 +100,7 @@ def test_a_copy_keeps_no_file_of_the_original_open() -> None:
 
 @paxos_ray.replicated
 class Slow:
-    """An object whose query takes so long that it is answered in a copy from the second call on."""
+    """An object whose query takes so long that it is served by a copy from the second call on."""
 
     @paxos_ray.query
     def total(self) -> int:

@@ -101,7 +101,7 @@ def test_a_checkpoint_without_a_thread_is_made_later(
 def test_a_checkpoint_waits_until_the_log_has_obsolete_states(
     due: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The log is that of a test island. On a busy Ray, a commit can be in it twice."""
+    """The log comes from a test island. On a busy Ray, a commit can be in it twice."""
 
     class Document:
         def write(self, text):
@@ -189,7 +189,7 @@ def test_only_a_stored_citizen_drops_its_outdated_state_for_a_snapshot(
 def test_a_checkpoint_of_a_dropped_state_is_abandoned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would keep that state in memory, beside the next one."""
+    """It would keep that state in memory, alongside the next one."""
     identity = Identity("founder", "republic", "republic", founder=True)
     endpoints = CitizenEndpoints(identity, Settings(storage=str(tmp_path)), TargetSize(1, 1))
 

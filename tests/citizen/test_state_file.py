@@ -153,7 +153,8 @@ def test_the_damage_of_an_earlier_state_file_is_forgotten(founder: Founder) -> N
 def test_entries_that_have_waited_for_a_checkpoint_are_applied_in_steps(
     founder: Founder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All at once, they would hold the lock as long as the wait took, and outgrow the cache."""
+    """Done in one batch, they would hold the lock as long as the wait took, and outgrow the
+    cache."""
     citizen = founder.endpoints.citizen
     assert founder.save()
     before = founder.replica.applied
@@ -173,7 +174,7 @@ def test_entries_that_have_waited_for_a_checkpoint_are_applied_in_steps(
 def test_a_checkpoint_purges_only_rows_that_reads_could_come_across(
     tmp_path: Path, is_dropped: bool
 ) -> None:
-    """Those of a retired group may be millions, and writes wait for a slow checkpoint."""
+    """A retired group may have millions of them, and writes wait for a slow checkpoint."""
     own = state_file.OwnStateFile(tmp_path / "a.citizen", sync=False, cache_bytes=0)
     tables = own.new_tables()
 

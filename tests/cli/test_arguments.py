@@ -1,4 +1,4 @@
-"""Wrong usage is refused before anything is started, and timeouts are passed on."""
+"""Incorrect usage is rejected before anything is started, and timeouts are passed on."""
 
 from __future__ import annotations
 

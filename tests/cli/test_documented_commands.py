@@ -56,7 +56,7 @@ SECRET = "a secret of more than 16 bytes"
 
 class Command(NamedTuple):
     """The arguments of `paxos-ray`, and the comment after them. A command that is not `complete` is
-    only mentioned in a sentence, and may lack arguments."""
+    only mentioned in a sentence, and may omit arguments."""
 
     words: list[str]
     comment: str

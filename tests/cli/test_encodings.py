@@ -1,4 +1,4 @@
-"""The words of a text file do not depend on its encoding and line ends."""
+"""The words of a text file do not depend on its encoding and line endings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No command passes the control characters of users' texts to the screen."""
+"""No command passes control characters in user input to the screen."""
 
 from __future__ import annotations
 

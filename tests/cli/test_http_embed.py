@@ -1,4 +1,4 @@
-"""`paxos-ray http --embed`, and other commands in processes beside it."""
+"""`paxos-ray http --embed`, and other commands in other processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A secret does not depend on the encoding and the line end of its file."""
+"""A secret does not depend on the encoding and the line ending of its file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands end without a traceback if they are interrupted, or if nobody reads their output."""
+"""Commands exit without a traceback if they are interrupted, or if nobody reads their output."""
 
 from __future__ import annotations
 
@@ -194,7 +194,7 @@ def answered(*arguments: str, answer: str, code: int) -> str:
 
 
 def test_another_broken_pipe_is_not_mistaken_for_a_closed_output() -> None:
-    """As when the program of an embedded island ends while a command follows its log."""
+    """As when the program of an embedded island exits while a command follows its log."""
     code = """
 import os
 from paxos_ray.cli.signals import until_pipe_closes

@@ -1,4 +1,4 @@
-"""How a client handles answers and failures of its calls, with a scripted coordinator."""
+"""How a client handles responses and failed calls, with a scripted coordinator."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ ANSWERED = Position(1, 2)
 
 
 class Coordinator:
-    """Answers a call of a method with the function in `answers`. Without one, the call stays
-    unanswered."""
+    """Responds to a method call with the function in `answers`. Without one, the call stays
+    pending."""
 
     credentials = NO_SECRET
     line = None
@@ -208,7 +208,7 @@ def test_no_error_stops_the_thread_that_repeats_calls(
 def test_a_response_with_an_unsupported_version_fails_the_call(
     coordinator: Coordinator, client: Client, method: str
 ) -> None:
-    """The answer is from citizens of a later version. The coordinator only passes it on."""
+    """The response is from citizens of a later version. The coordinator only passes it on."""
     later = MARK + bytes([VERSION + 2]) + answer_with(1)[2:]
     coordinator.answers.update(open=opens, write=lambda _: later, read=lambda _: later)
     with pytest.raises(WrongVersion):
@@ -308,7 +308,7 @@ def test_a_call_that_comes_just_after_the_client_has_closed_completes(
 
 
 class Applying(Coordinator):
-    """Answers at once, in the thread that asks."""
+    """Responds immediately, in the calling thread."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -327,7 +327,7 @@ class Applying(Coordinator):
 @pytest.mark.parametrize("other", ["write", "read"])
 @pytest.mark.parametrize("method", ["write", "read"])
 def test_the_garbage_collector_may_make_a_call_at_any_moment(method: str, other: str) -> None:
-    """It may end a coroutine that holds a lock, which is released then."""
+    """It may close a coroutine that holds a lock, which is released then."""
     coordinator = Applying()
     client = Client(RayLink("rome", coordinator))  # type: ignore[arg-type]
     client.write(CALL).result(SOON_S)

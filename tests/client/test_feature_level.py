@@ -1,4 +1,4 @@
-"""Whether values that need a newer island are sent, while it answers late, or not at all."""
+"""Whether values that need a newer island are sent, while it responds late, or not at all."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SOON_S = 30.0
 
 
 class Client:
-    """Gives one answer after another: a level, or an error. Then it stays silent."""
+    """Returns one response after another: a level, or an error. Then it stays silent."""
 
     island = "rome"
     level = 1

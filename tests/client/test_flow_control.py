@@ -171,7 +171,7 @@ def test_the_garbage_collector_may_close_a_waiting_coroutine_at_any_moment() -> 
     flow = full()
 
     class Garbage(deque[Any]):
-        """Ends a waiting coroutine as another one joins the queue, in the same thread."""
+        """Closes a waiting coroutine as another one joins the queue, in the same thread."""
 
         waits: Any = None
 

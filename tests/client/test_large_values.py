@@ -26,7 +26,7 @@ class Call:
 
 
 class Stores:
-    """Citizens of which some take what they are sent, and the others do not answer."""
+    """Citizens of which some take what they are sent, and the others do not respond."""
 
     def __init__(self, *taking: str) -> None:
         self.taking, self.stored = taking, set[str]()

@@ -94,7 +94,7 @@ def test_a_callback_may_be_removed_while_callbacks_are_called(interrupted: bool)
 
 def test_the_response_may_arrive_in_the_thread_that_waits_for_it() -> None:
     """The garbage collector may run in that thread. An object that it frees may make a call, which
-    fails at once."""
+    fails immediately."""
 
     def wait() -> None:
         with contextlib.suppress(TimedOut):
@@ -128,7 +128,7 @@ def test_timeouts_may_be_infinite() -> None:
 
 @pytest.mark.parametrize("early", [False, True])
 def test_a_handle_may_set_the_result_for_an_unknown_object(early: bool) -> None:
-    """Citizens of release 0.1.0 answer `UnknownObject` for a counter before its first change."""
+    """Citizens of release 0.1.0 return `UnknownObject` for a counter before its first change."""
     response: Response[int] = Response()
     if early:  # the answer came before the handle called `if_unknown`
         response.set_error(UnknownObject("none yet"))

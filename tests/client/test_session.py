@@ -56,7 +56,7 @@ def decoded(session: ClientSession, batch: Any) -> Batch:
 
 
 def answered_with(session: ClientSession, batch: Any, replies: list[Reply]) -> bool:
-    """Give a batch its replies. Returns whether the session goes on."""
+    """Give a batch its replies. Returns whether the session continues."""
     answered = session.answer(batch, replies)
     deliver_all(answered or ())
     return answered is not None
@@ -116,7 +116,7 @@ def test_after_a_gap_all_pending_operations_are_resent_in_one_call() -> None:
 
 
 def test_operations_keep_their_numbers_when_they_are_sent_again() -> None:
-    """The second call was answered, the first and the third were lost."""
+    """The second call got a response, but the first and the third were lost."""
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
     queue.extend(waiting(PIPELINE_AT))
@@ -140,7 +140,7 @@ def test_operations_keep_their_numbers_when_they_are_sent_again() -> None:
 
 
 def test_a_gap_after_only_completed_operations_ends_the_session() -> None:
-    """A recovery has lost operations that were answered before. The later ones can never be
+    """A recovery has lost operations that had been acknowledged. The later ones can never be
     applied, however often they are sent."""
     session, queue = ClientSession(NAME), waiting(2)
     first = send(session, queue)
@@ -190,7 +190,7 @@ class Exits:
 
 
 class Wordless(Exception):
-    """An exception that raises `SystemExit` when it is converted to text."""
+    """An exception that raises `SystemExit` when it is converted to a string."""
 
     def __str__(self) -> str:
         sys.exit("no words")

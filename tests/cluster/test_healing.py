@@ -1,6 +1,6 @@
 """An island recovers from the loss of citizens, nodes, the coordinator and the network.
 
-Meanwhile a client increments a counter and checks each answer. At the end all citizens must have
+Meanwhile a client increments a counter and checks each response. At the end all citizens must have
 the same state.
 """
 
@@ -37,7 +37,7 @@ def island(lasting: Cluster) -> Iterator[None]:
 @pytest.fixture
 def before(island: None, nodes: Cluster, user: Client) -> IslandStatus:
     """The island's status, once it is whole, each citizen has a node of its own, and the leader is
-    beside the coordinator."""
+    next to the coordinator."""
     return user.call(work.await_status, NAME, work.is_settled, 3)
 
 
@@ -96,7 +96,7 @@ def test_the_node_of_leader_and_coordinator_is_lost(
 def test_the_leader_is_cut_off_with_a_client(
     before: IslandStatus, nodes: Cluster, user: Client
 ) -> None:
-    """The majority continues without the leader. A client on the leader's side gets no answer
+    """The majority continues without the leader. A client on the leader's side gets no response
     rather than a wrong one."""
     leader = before.citizens[0].id
     machine = work.machine_of(before, leader)

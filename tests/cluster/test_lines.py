@@ -1,4 +1,5 @@
-"""An island goes on while its lines are cut, but not Ray's connections; and the other way round."""
+"""An island continues while its lines are cut, but not Ray's connections; and the other way
+round."""
 
 from __future__ import annotations
 
@@ -30,7 +31,7 @@ def before(nodes: Cluster, user: Client) -> Iterator[IslandStatus]:
 
 
 def goes_on(user: Client) -> None:
-    """Increments are answered all the time, not just once."""
+    """Increments complete all the time, not just once."""
     end = time.monotonic() + SOME_S
     while time.monotonic() < end:
         user.call(work.progress, NAME)

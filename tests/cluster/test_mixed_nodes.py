@@ -34,7 +34,7 @@ CHOSEN = NodeKind(labels={"pool": "island"})
 
 
 def machines(name: str, prefix: str = "") -> list[int]:
-    """The machines of the island's running processes whose names begin like this, sorted."""
+    """The machines of the island's running processes whose names start with this prefix, sorted."""
     numbers = {n["NodeID"]: int(n["NodeManagerAddress"].split(".")[2]) - 1 for n in ray.nodes()}
     homes = work.homes(name).items()
     return sorted(numbers[node] for actor, node in homes if actor.startswith(prefix))

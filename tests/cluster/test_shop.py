@@ -1,4 +1,5 @@
-"""`examples/shop` goes through releases, kills and a restore, on nodes that lack its files."""
+"""`examples/shop` goes through releases, kills and a restore, on nodes that do not have its
+files."""
 
 from __future__ import annotations
 

@@ -143,7 +143,7 @@ def test_sweeps_continue_after_one_has_failed(begin: Any, monkeypatch: pytest.Mo
 @pytest.mark.parametrize("begin", [sweeps_of_a_coordinator, sweeps_of_a_deputy])
 @pytest.mark.may_log("KeyError: 'surprise'")
 def test_a_relay_that_cannot_recover_exits(begin: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Then Ray starts it again. Otherwise clients would wait for it for ever."""
+    """Then Ray starts it again. Otherwise clients would wait for it forever."""
 
     async def recover(*_: object) -> None:
         raise KeyError("surprise")

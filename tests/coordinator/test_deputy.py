@@ -32,7 +32,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Actor:
-    """A citizen's handle. The test decides when its calls are answered."""
+    """A citizen's handle. The test decides when its calls complete."""
 
     def __init__(self) -> None:
         self.probe = self
@@ -79,7 +79,7 @@ def test_a_deputy_calls_each_citizen_once_and_forgets_removed_ones() -> None:
 
 
 def test_a_citizen_that_hangs_is_called_once() -> None:
-    """Further calls would remain unanswered as long as the first."""
+    """More calls would remain pending as long as the first."""
 
     async def play() -> None:
         deputy, one = Deputy("shop", "republic", Settings(5, 3)), Actor()

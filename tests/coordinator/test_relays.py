@@ -1,4 +1,4 @@
-"""Two relays serve one island at the same time, and the clients of both get answers soon."""
+"""Two relays serve one island at the same time, and the clients of both get responses soon."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def perform(monkeypatch: pytest.MonkeyPatch) -> Callable[[Play], None]:
 
 
 class FakeControlService:
-    """Ray's control service. It answers a request only when `answer` is called."""
+    """Ray's control service. It responds to a request only when `answer` is called."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.asked: list[str] = []
@@ -131,7 +131,7 @@ def test_a_relay_that_gets_no_responses_from_ray_serves_its_clients(
 def test_a_single_relay_sends_pulses_to_the_citizens_that_it_knows(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It does not leave pulses to other relays for ever."""
+    """It does not leave pulses to other relays forever."""
     control_service = FakeControlService(monkeypatch)
 
     async def play(cluster: FakeCluster) -> None:
@@ -244,7 +244,7 @@ def test_a_deputy_soon_replaces_a_leader_that_was_lost_with_the_coordinator(
 def test_a_relay_has_a_leader_replaced_that_ray_has_given_up(
     perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The leader goes on with another relay, on a node that only Ray's control service cannot
+    """The leader continues with another relay, on a node that only Ray's control service cannot
     reach."""
 
     async def no_actor(*_: object) -> None:
@@ -268,7 +268,7 @@ def test_a_relay_has_a_leader_replaced_that_ray_has_given_up(
 def test_a_follower_is_replaced_that_ray_has_given_up(
     lost: str, perform: Callable[[Play], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The follower still answers a relay on its node, which only Ray's control service cannot
+    """The follower still responds to a relay on its node, which only Ray's control service cannot
     reach."""
 
     async def no_actor(*_: object) -> None:

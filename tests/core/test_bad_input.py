@@ -1,4 +1,4 @@
-"""Invalid input is refused and changes nothing."""
+"""Invalid input is rejected and changes nothing."""
 
 from __future__ import annotations
 
@@ -481,7 +481,7 @@ def test_a_malformed_reply_counts_as_lost(name: str, stands: bool) -> None:
 
 
 def test_valid_replies_are_accepted() -> None:
-    """This shows that each malformed reply is refused for one reason only."""
+    """This shows that each malformed reply is rejected for one reason only."""
     register = Register(Ballot(6, "a"), (ENTRY, PENDING._replace(previous=ENTRY.position)))
     for reply in (
         Received(TOP, REPORT),

@@ -31,8 +31,8 @@ def reports_of_an_earlier_government_do_not_count() -> None:
 
 
 def a_missing_state_is_reported_at_once() -> None:
-    """Whether this citizen has the application's state is reported at once, even if nothing else
-    has changed."""
+    """Whether this citizen has the application's state is reported immediately, even if nothing
+    else has changed."""
     census, position = Census("b", GOVERNMENT, 0, TIMEOUT, None), Position(4, 0)
     child = census.contact("c", 0)
     census.answered(child, Report(GOVERNMENT.number, position, (), ("d", "e"), (), ("e",)), 0)
@@ -56,7 +56,7 @@ def reports_of_a_former_target_are_dropped() -> None:
 
 
 def a_citizen_behind_the_trim_point_is_loading() -> None:
-    """A citizen behind the trim point counts as lacking the state, even if it reports having it: it
+    """A citizen behind the trim point counts as missing the state, even if it reports having it: it
     cannot catch up from there. b does not know which citizens below c are behind, so all of them
     count."""
     census, top = Census("b", GOVERNMENT, 0, TIMEOUT, None), Position(4, 8)

@@ -316,7 +316,7 @@ def test_hand_over_next() -> None:
 
 
 def test_the_order_of_the_table() -> None:
-    """If everything is requested at once, the rows are applied in order, from first to last."""
+    """If everything is requested in one call, the rows are applied in order, from first to last."""
     requested = {"emigrants": "h", "lost": "dg", "acclimated": "i", "newcomers": "z", "size": 7}
     before = seated("abc|de|fghij", acclimated="abcdefghj")
     first = next_seats(before, **requested)

@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def in_other_process(seed: int, hash_seed: str) -> str:
-    """Return the same digest from another process, in which texts have other hashes."""
+    """Return the same digest from another process, in which strings have different hashes."""
     program = f"from tests.core.busy_island import history; print(history({seed}))"
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)}
     done = subprocess.run(

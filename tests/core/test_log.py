@@ -118,7 +118,7 @@ def test_the_log_is_a_list(entries: list[Entry], data: st.DataObject) -> None:
 @given(HISTORIES, st.data())
 @settings(max_examples=20, deadline=None)
 def test_a_log_starts_anywhere(entries: list[Entry], data: st.DataObject) -> None:
-    """A log that is restarted at any entry, after it held others, behaves as if it had begun
+    """A log that is restarted at any entry, after it held others, behaves as if it had started
     there."""
     log = Log()
     log.extend(entries)

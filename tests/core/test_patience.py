@@ -1,4 +1,4 @@
-"""How time limits grow and shrink."""
+"""How timeouts grow and shrink."""
 
 from __future__ import annotations
 

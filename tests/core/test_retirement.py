@@ -168,7 +168,7 @@ def test_a_leader_that_retires_responds_with_retry_and_never_acts_again() -> Non
 
 @pytest.mark.parametrize("seed", range(20))
 def test_nothing_is_committed_after_a_majority_has_retired(seed: int) -> None:
-    """Three of five citizens retire, and the others try to go on."""
+    """Three of five citizens retire, and the others try to continue."""
     island = Island("abc", "de")
     rng = random.Random(seed)
     island.enqueue("a", "x")

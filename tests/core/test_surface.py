@@ -137,7 +137,7 @@ def test_a_lone_leader_commits_immediately() -> None:
 
 
 def test_every_receipt_has_one_outcome_when_the_leader_collapses() -> None:
-    """Queued and sent entries, reads, additions and removals are all answered `retry`, once."""
+    """Queued and sent entries, reads, additions and removals all get the response `retry`, once."""
     island = Island("abc", "de")
     island.enqueue("a", "written")
     island.take("a")
@@ -171,7 +171,7 @@ def test_a_change_is_confirmed_when_a_later_leader_is_asked_again() -> None:
 
 def test_a_request_to_join_may_be_repeated() -> None:
     """Two requests to add the same citizen both get the receipt. With another cookie it is
-    refused."""
+    rejected."""
     island = Island("abc")
     first, second = island.embark("a", "x"), island.embark("a", "x")
     refused = island["a"].embark(island.now, REPUBLIC, citizen("x", "another"))

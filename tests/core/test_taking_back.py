@@ -25,8 +25,8 @@ def removed_by(pulse: Pulse) -> set[str]:
 def test_a_change_is_cancelled_without_waiting_for_silent_citizens(timeout: int) -> None:
     """Of five voters, d and e are silent. When the leader writes the removal of one of them, c
     becomes silent, and the removed citizen returns. The new government has four voters, of which
-    only a and b answer. Each candidate is superseded by another before it could know that the
-    silent citizens do not answer."""
+    only a and b respond. Each candidate is superseded by another before it could know that the
+    silent citizens do not respond."""
     island = Island("abc", "de", timeout=timeout, parliament_size=5, parliament_floor=3)
     island.hung |= {"d", "e"}
 

@@ -1,4 +1,4 @@
-"""A step that goes on from a checkpoint makes each of its calls once."""
+"""A step that continues from a checkpoint makes each of its calls once."""
 
 import pytest
 

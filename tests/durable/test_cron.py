@@ -1,4 +1,5 @@
-"""Schedules of durable actors: no firing is lost or doubled, and nothing but its actor ends one."""
+"""Schedules of durable actors: no firing is lost or doubled, and nothing but its actor stops
+one."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""The rows that a run of one step leaves in a state file, and the keys that a citizen looks up for
-it. Raising a budget takes a reason in the commit."""
+"""The rows that a one-step run leaves in a state file, and the keys that a citizen looks up for it.
+Raising a budget takes a reason in the commit."""
 
 import paxos_ray
 from paxos_ray import testing

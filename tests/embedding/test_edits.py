@@ -62,7 +62,7 @@ def with_lock(text):
 
 @pytest.fixture
 def run_as(monkeypatch):
-    """Runs a text as a new module, or in a given one."""
+    """Runs source code as a new module, or in a given one."""
 
     def run_as(name, text, module=None):
         module = module or ModuleType(name)
@@ -173,7 +173,7 @@ def embedding(text):
 
 @pytest.fixture
 def reload(application):
-    """Stops the island of the application, and imports that anew."""
+    """Stops the island of the application, and imports the application again."""
     islands = []
 
     def reload(text):

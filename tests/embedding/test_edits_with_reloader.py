@@ -1,4 +1,4 @@
-"""Open runs go on through an edit under uvicorn's reloader."""
+"""Open runs continue through an edit under uvicorn's reloader."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_a_script_that_serves_itself_is_edited(tmp_path):
-    """Its class is passed as that of `__main__`, of `__mp_main__` and of `app`."""
+    """Its class is passed as a member of `__main__`, `__mp_main__` and `app`."""
     pytest.importorskip("fastapi")
     pytest.importorskip("uvicorn")
     with Programs(tmp_path) as programs:

@@ -31,7 +31,7 @@ class Doorman:
 
 
 def readable(folder, private_key=None) -> bytes:
-    """All names and contents in the folder, also after decompression and base64 decoding."""
+    """All names and contents in the folder, even after decompression and base64 decoding."""
     parts = []
     for path in filter(lambda path: path.is_file(), folder.rglob("*")):
         parts += [bytes(path), path.read_bytes(), *unpacked_members(path, private_key)]

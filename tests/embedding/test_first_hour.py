@@ -39,7 +39,7 @@ LOCKED += "lock = threading.Lock()\n"
 
 @pytest.fixture
 def start(embed, tmp_path, monkeypatch):
-    """Starts the island anew with a module of this text. Returns the module and its actors."""
+    """Restarts the island with a module that has this source. Returns the module and its actors."""
     monkeypatch.syspath_prepend(tmp_path / "code")
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     (tmp_path / "code").mkdir()

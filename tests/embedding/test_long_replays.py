@@ -1,4 +1,4 @@
-"""A program's end does not wait for a large checkpoint, so the next start writes it."""
+"""An exiting program does not wait for a large checkpoint, so the next start writes it."""
 
 import paxos_ray
 from paxos_ray.citizen.persistence import Persistence

@@ -1,4 +1,5 @@
-"""An embedded island is a guest: its program ends, gets signals and forks as it would without."""
+"""An embedded island is a guest: its program exits, receives signals and forks as it would
+without."""
 
 import fcntl
 import os

@@ -184,7 +184,7 @@ print("after Ray:", job.add(2), island.status().health, ray.is_initialized(), le
 
 @pytest.mark.ray
 def test_only_the_program_s_own_task_starts_ray(tmp_path):
-    """Linux ends the processes of a local cluster with the thread that has started them."""
+    """Linux kills the processes of a local cluster with the thread that started them."""
     command = [sys.executable, "-c", PROGRAM, tmp_path]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
     assert [line for line in ended.stdout.splitlines() if " Ray: " in line] == [

@@ -1,4 +1,4 @@
-"""The sole citizen of an embedded island answers most reads without a round."""
+"""The sole citizen of an embedded island serves most reads without a round."""
 
 from concurrent.futures import Future
 from functools import partial

@@ -1,4 +1,4 @@
-"""All requests that their callers no longer wait for are withdrawn, many at once."""
+"""All requests that their callers no longer wait for are withdrawn, many at a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Copies that are closed while they begin to follow an object."""
+"""Copies that are closed while they start to follow an object."""
 
 from __future__ import annotations
 

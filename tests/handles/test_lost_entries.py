@@ -29,7 +29,7 @@ def threads() -> Iterator[ThreadPoolExecutor]:
 
 @pytest.fixture
 def island(threads: ThreadPoolExecutor) -> Iterator[LocalIsland]:
-    """It ends before the threads, so that none waits for ever."""
+    """It stops before the threads, so that none waits forever."""
     with testing.island() as island:
         island.counter("count").increment()  # the session begins before anything is lost
         yield island

@@ -1,4 +1,5 @@
-"""A method that uses a handle gets `NestedCall` at once, instead of waiting for its own island."""
+"""A method that uses a handle gets `NestedCall` immediately, instead of waiting for its own
+island."""
 
 from __future__ import annotations
 

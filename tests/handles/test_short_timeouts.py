@@ -1,5 +1,5 @@
 """Waiting calls whose timeout is shorter than a round trip to the island. Each tries once, waits
-for the answer, and leaves nothing behind if it does not succeed."""
+for the response, and leaves nothing behind if it does not succeed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A stream cannot begin on an island that was shut down. One that has begun just ends."""
+"""A stream cannot start on an island that was shut down. One that has started just ends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Timeouts of calls to an island that does not answer."""
+"""Timeouts of calls to an island that does not respond."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ABOUT = {"class": "Desk", "methods": {"hold": False, "keep": True}, "argument_by
 
 
 class Mute:
-    """A client whose island gives only the answers in `answers`. Later calls stay unanswered."""
+    """A client whose island returns only the responses in `answers`. Later calls stay pending."""
 
     island = "mute"
     island_id = IslandId(island)

@@ -243,7 +243,7 @@ def test_a_kill_loses_the_attempt_and_stops_all_descendants(jobs, tmp_path: Path
 
 
 def test_an_attempt_is_not_lost_before_its_descendants_have_exited(jobs, tmp_path: Path) -> None:
-    """The next one may run on another node, where it could not end them."""
+    """The next one may run on another node, where it could not stop them."""
     run = jobs["slow watcher"].shell.start(tmp_path)
     (pid,) = until(lambda: starts(tmp_path))
     watcher = watcher_of(pid)

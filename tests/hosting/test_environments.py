@@ -272,7 +272,7 @@ def test_local_files_are_rejected_over_ray_client(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_detached_step_gets_the_variables_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its node may lack one that the host has from its own."""
+    """Its node may be missing one that the host has from its own."""
     created = []
     monkeypatch.setattr(step_actor, "call_ray", lambda *arguments: created.append(arguments[2]))
     credentials = SimpleNamespace(root="root")

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::paxos_ray.Fe
 
 def job_class(release) -> type:
     def alone(folder):
-        """The system frees its lock when its process ends."""
+        """The system frees its lock when its process exits."""
         import fcntl
 
         with (folder / "lock").open("a") as lock:

@@ -1,4 +1,4 @@
-"""A step fails if its placement group is removed. Ray would let it wait for ever."""
+"""A step fails if its placement group is removed. Ray would let it wait forever."""
 
 import os
 import signal

@@ -1,4 +1,5 @@
-"""On nodes that lack an application, each run has its own version number, templates and enums."""
+"""On nodes without the application's files, each run has its own version number, templates and
+enums."""
 
 import pytest
 

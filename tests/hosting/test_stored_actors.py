@@ -39,7 +39,7 @@ def clock_class() -> type:
 
 
 def ticks_on(island: paxos_ray.Island) -> None:
-    """Wait for further ticks, without a call that could start hosts."""
+    """Wait for more ticks, without a call that could start hosts."""
     ticks = island.counter("ticks")
     before = ticks.value(timeout_s=SOON_S)
     until(lambda: ticks.value(timeout_s=SOON_S) > before + 1)

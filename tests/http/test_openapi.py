@@ -1,4 +1,4 @@
-"""Schemathesis draws requests from the router's OpenAPI, and compares the answers with it."""
+"""Schemathesis generates requests from the router's OpenAPI, and compares the responses with it."""
 
 from __future__ import annotations
 

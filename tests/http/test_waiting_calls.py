@@ -37,7 +37,8 @@ class Server:
         return status
 
     def flood(self, tenant: str, most: int) -> int:
-        """How many large calls, each to a blocked actor of its own, are taken before a refusal."""
+        """How many large calls, each to a blocked actor of its own, are accepted before a
+        rejection."""
         for number in range(most):
             self.block(tenant, f"{tenant}{number}")
             if (status := self.abandon(tenant, f"{tenant}{number}")) != 504:

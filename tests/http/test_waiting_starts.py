@@ -1,4 +1,4 @@
-"""One tenant's queued runs leave others some of the group's room for messages."""
+"""One tenant's queued runs leave others some of the group's space for messages."""
 
 from collections import Counter
 from typing import Any

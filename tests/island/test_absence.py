@@ -66,7 +66,7 @@ def frozen(citizen: CitizenStatus, ended_by: Signals = SIGCONT) -> Iterator[None
 
 
 def has_copied_the_state(island: Island, before: CitizenStatus) -> bool:
-    """Wait until all have the same state. A copy begins the citizen's log stream anew."""
+    """Wait until all have the same state. A copy restarts the citizen's log stream."""
     for _ in attempts():  # the hosts of durable actors write by themselves
         island.settled(SOON_S)
         citizens = {citizen.id: citizen for citizen in island.status(digests=True).citizens}

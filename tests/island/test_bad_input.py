@@ -1,4 +1,4 @@
-"""Invalid requests are refused with a specific error, and change nothing."""
+"""Invalid requests are rejected with a specific error, and change nothing."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ LOSS = r"the table ledgers/\S+ lacks 1 of \d+ rows"
 
 
 def launch_without_scans(name, folder, **options):
-    """On a slow machine, a scan could find the loss first, and end the donor."""
+    """On a slow machine, a scan could find the loss first, and stop the donor."""
 
     def stop_scans(actor):
         actor.citizen.state.state_file._look_for_damage = lambda: 3_600

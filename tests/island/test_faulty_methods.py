@@ -120,7 +120,7 @@ class Reader:
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
 def test_a_query_may_use_another_island(island: Island, name: str) -> None:
-    """One citizen answers it, and that island does not wait for this one."""
+    """One citizen responds to it, and that island does not wait for this one."""
     launch(name, 1).counter("sold").increment(5)
     reader = island.deploy("reader", Reader)
     assert reader.read(name, timeout_s=SOON_S) == 5

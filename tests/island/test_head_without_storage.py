@@ -21,8 +21,8 @@ HEAD = Node("0" * 56, "head", "", cpus=0.0)
 
 @pytest.fixture
 def storage(cluster: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A directory that `HEAD` lacks and cannot create. The tasks of that node run on the real one,
-    with a path below /proc in its place."""
+    """A directory that `HEAD` does not have and cannot create. The tasks of that node run on the
+    real one, with a path below /proc in its place."""
     (real,) = nodes.living_nodes()
     on_node, root = stored_files.run_on_node, str(tmp_path / "islands")
 

@@ -134,14 +134,14 @@ def _trouble(island: Island) -> None:
 
 
 def _refuses_what_is_planted(history: list[Operation]) -> None:
-    """Check that the history is refused if the last read is wrong: so the check above can fail."""
+    """Check that the history is rejected if the last read is wrong: so the check above can fail."""
     last = history.index(next(o for o in history if o.client == "last"))
     wrong = history[last]._replace(result=history[last].result - 1000)
     assert check([*history[:last], wrong, *history[last + 1 :]]) is not None
 
 
 def test_increments_are_applied_exactly_once_while_the_leader_is_killed(name: str) -> None:
-    """Each increment is answered with a different value, and the final value is their sum."""
+    """Each increment returns a different value, and the final value is their sum."""
     island = launch(name)
     counter = island.counter("sum")
     responses = []

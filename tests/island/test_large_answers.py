@@ -1,4 +1,4 @@
-"""Large answers on a real Ray are complete or refused. A watch reports that it missed events."""
+"""Large responses on a real Ray are complete or rejected. A watch reports that it missed events."""
 
 from __future__ import annotations
 

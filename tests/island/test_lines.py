@@ -39,7 +39,7 @@ def lines_to_citizens(island: Island) -> set[Line | None]:
 
 
 def use(island: Island) -> None:
-    """Write and read, also after the loss of the leader."""
+    """Write and read, even after the loss of the leader."""
     counter, shelf = island.counter("used"), island.map("shelf")
     assert [counter.increment(1, timeout_s=SOON_S) for _ in range(3)] == [1, 2, 3]
     shelf.put("a", b"b", timeout_s=SOON_S)

@@ -93,7 +93,7 @@ def kill_leader(island: Island) -> None:
 
 class Worker:
     """One client's calls of the object, chosen at random. Some are made before the previous ones
-    are answered."""
+    complete."""
 
     def __init__(self, kind: str, name: str, witness: Witness) -> None:
         self._kind = kind

@@ -25,7 +25,7 @@ CALLS = 20
 
 @pytest.fixture(scope="module")
 def island(cluster: str) -> Iterator[Island]:
-    """An island with low limits for unanswered calls, and for what its processes hold."""
+    """An island with low limits for pending calls, and for what its processes hold."""
     limits = Limits(
         client_bytes=CALLS * CALL_BYTES, coordinator_bytes=2_000, queue_bytes=600, log_bytes=2_000
     )

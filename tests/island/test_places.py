@@ -25,7 +25,7 @@ SESSION = "ray/session_2026-01-31_15-00-00_123456_77"
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A home directory, beside the working directory."""
+    """A home directory, next to the working directory."""
     for each in ("home", "work"):
         (tmp_path / each).mkdir()
     (tmp_path / "home" / "ray_bootstrap_config.yaml").write_text("{}")  # see tests.support.home

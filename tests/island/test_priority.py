@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def nicenesses(name):
-    """Those of three citizens, the coordinator and its deputy, compared with this process."""
+    """The niceness of three citizens, the coordinator and its deputy, relative to this process."""
     until(lambda: len(actors_of(name)) == 5)
     asked = [each.__ray_call__.remote(lambda _: os.nice(0)) for each in actors_of(name).values()]
     return {each - os.nice(0) for each in ray.get(asked)}

@@ -21,7 +21,7 @@ TOOLS = "agents chaos cli durable.checking http simulation testing"
 
 
 class Process(NamedTuple):
-    """A process begins by importing the modules `starts_with`. With all that these import, that
+    """A process starts by importing the modules `starts_with`. With all that these import, that
     must be at most `budget` of the package's modules, and none that it `spares`."""
 
     starts_with: str

@@ -1,4 +1,4 @@
-"""Programs that have used an island end with exit status 0, and release what they held."""
+"""Programs that have used an island exit with status 0, and release what they held."""
 
 from __future__ import annotations
 

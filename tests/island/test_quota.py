@@ -1,4 +1,4 @@
-"""A full island refuses growth, and keeps running."""
+"""A full island rejects growth, and keeps running."""
 
 from __future__ import annotations
 

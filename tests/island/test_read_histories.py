@@ -1,4 +1,4 @@
-"""Histories of sessions whose reads any citizen may answer, while leaders are killed."""
+"""Histories of sessions whose reads any citizen may serve, while leaders are killed."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Load:
             self._failures.append(failure)
 
     def progress(self, calls: int) -> None:
-        """Wait until `calls` further calls are answered."""
+        """Wait until `calls` more calls complete."""
         goal = len(self.recorder.operations()) + calls
         until(lambda: len(self.recorder.operations()) >= goal or self._failures)
 

@@ -1,4 +1,4 @@
-"""Reads of each consistency on a real Ray: which citizens answer, and how recent the answer is."""
+"""Reads of each consistency on a real Ray: which citizens respond, and how recent the result is."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
 
 @paxos_ray.replicated
 class Notes:
-    """`look` returns the pid of the citizen that answers."""
+    """`look` returns the pid of the citizen that responds."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -98,7 +98,7 @@ def test_a_session_reads_what_it_wrote(island: Island, name: str) -> None:
 
 
 def test_session_reads_never_go_back_to_an_older_state(island: Island, name: str) -> None:
-    """This holds for any consistency of the first read. Another citizen may answer the next one."""
+    """This holds for any consistency of the first read. Another citizen may serve the next one."""
     notes = island.deploy(name, Notes)
     island.settled(timeout_s=SOON_S)
     for number in range(1, 60):
@@ -138,7 +138,7 @@ def test_invalid_reads_raise_where_they_are_made(island: Island, name: str) -> N
 
 
 def test_slow_queries_complete(island: Island, name: str) -> None:
-    """Each takes longer than a citizen may be silent, and a citizen answers one at a time."""
+    """Each takes longer than a citizen may be silent, and a citizen serves one at a time."""
     notes = island.deploy(name, Notes)
     island.settled(timeout_s=SOON_S)
     dwell = notes.dwell.options(consistency="eventual")

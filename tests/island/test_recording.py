@@ -140,8 +140,8 @@ def test_an_entry_that_kills_the_process_is_recorded(
 def test_a_process_exits_even_if_its_record_cannot_be_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If memory is short for an entry, it may be short for the record, too. The process must end
-    all the same, since its state may differ from the others'."""
+    """If memory is short for an entry, it may be short for the record, too. The process must still
+    exit, since its state may differ from the others'."""
     monkeypatch.setattr(
         TimeoutClock, "start", lambda self: None
     )  # its thread would raise the error, too

@@ -1,4 +1,4 @@
-"""The check with which a renewal begins. `tests/released/test_window.py` has real old islands."""
+"""The check with which a renewal starts. `tests/released/test_window.py` has real old islands."""
 
 from __future__ import annotations
 

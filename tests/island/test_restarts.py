@@ -227,8 +227,8 @@ def test_a_citizen_that_was_never_started_does_not_prevent_a_restart(
 
 @pytest.mark.may_log("this citizen cannot start: .* another island with this name")
 def test_two_clusters_do_not_share_a_directory(name: str, tmp_path: Path, monkeypatch) -> None:
-    """The second launch has looked at the directory just before the first one began. It has another
-    name here, in place of another cluster."""
+    """The second launch has looked at the directory just before the first one started. It has
+    another name here, in place of another cluster."""
     other = f"{name}-elsewhere"
     launch(name, storage=tmp_path).counter("visits").increment(1)
     (tmp_path / other).symlink_to(tmp_path / name)

@@ -1,4 +1,4 @@
-"""`shaped` means that all voters answer now, also for the calls that wait for it."""
+"""`shaped` means that all voters respond now, even for the calls that wait for it."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_a_voter_that_hangs_is_named_and_delays_a_renewal(monkeypatch: pytest.Mo
 
 
 def control_with(*answering: str) -> Control:
-    """A coordinator that has noticed no loss. Each survey gets answers from the next of these
+    """A coordinator that has noticed no loss. Each survey gets responses from the next of these
     groups of citizens, and finally always from the last."""
     progress = Progress("r", Settings(), TARGET, True, GOVERNMENT, tuple("abcd"), (), 1)
     groups = list(answering)

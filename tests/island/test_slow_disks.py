@@ -1,4 +1,4 @@
-"""An island on Ray goes on without a leader whose disk is slow, or hangs."""
+"""An island on Ray continues without a leader whose disk is slow, or hangs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Stored islands whose tables lie in state files, with restarts, joins, backups and damage."""
+"""Stored islands whose tables are stored in state files, with restarts, joins, backups and
+damage."""
 
 from __future__ import annotations
 
@@ -143,7 +144,7 @@ def test_missing_state_files_are_named_and_the_last_one_is_recovered(name, tmp_p
 
 
 def test_a_recovery_that_fails_leaves_no_part_of_its_copy(name, tmp_path, monkeypatch):
-    """Otherwise the next attempt needs room for yet another one."""
+    """Otherwise the next attempt needs space for yet another one."""
     island, ledgers = launch_filled(name, tmp_path)
     island.shutdown()
     *lost, survivor = closed_files(tmp_path, name)

@@ -55,7 +55,7 @@ def digest(value):
 
 
 def assert_told_apart(groups):
-    """The values of each group are equal, and those of different groups are not."""
+    """The values of each group are equal, and values from different groups are not."""
     for group in groups:
         assert len(set(map(digest, group))) == 1, group
     assert len({digest(group[0]) for group in groups}) == len(groups)

@@ -1,4 +1,4 @@
-"""Open runs go on through an edit under Django's `runserver`."""
+"""Open runs continue through an edit under Django's `runserver`."""
 
 from __future__ import annotations
 

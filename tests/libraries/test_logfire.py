@@ -1,4 +1,4 @@
-"""Logfire's provider wraps that of the SDK, and has only OpenTelemetry's public interface."""
+"""Logfire's provider wraps the SDK's provider, and has only OpenTelemetry's public interface."""
 
 from __future__ import annotations
 

@@ -125,7 +125,7 @@ def test_both_ends_must_have_the_key() -> None:
 
 
 async def answered(address: LineAddress, sent: bytes) -> bytes:
-    """What the process answers to these bytes, until it closes the connection."""
+    """What the process sends in response to these bytes, until it closes the connection."""
     reader, writer = await asyncio.open_connection(*address[:2])
     received = b""
     try:

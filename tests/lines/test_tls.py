@@ -1,5 +1,5 @@
-"""Lines use the certificates of Ray, if Ray uses TLS. Those of the tests are in `certificates`: two
-authorities, with a certificate of each for 127.0.0.1."""
+"""Lines use the certificates of Ray, if Ray uses TLS. The test certificates are in `certificates`:
+two authorities, with a certificate of each for 127.0.0.1."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bodies of entries are decoded as they were encoded, and everything else is refused."""
+"""Bodies of entries are decoded as they were encoded, and everything else is rejected."""
 
 from __future__ import annotations
 

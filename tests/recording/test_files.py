@@ -1,4 +1,4 @@
-"""Records of killed writers can be read, and damaged ones are refused."""
+"""Records of killed writers can be read, and damaged ones are rejected."""
 
 from __future__ import annotations
 

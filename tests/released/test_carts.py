@@ -1,4 +1,4 @@
-"""Durable actors that an earlier release has stored go on, with the code that it has deployed.
+"""Durable actors that an earlier release stored continue, with the code that it deployed.
 `carts.py` wrote the files."""
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """A stored island of the oldest release that is served is upgraded while clients of both releases
-use its durable actors. Before that, it goes back from an upgrade that it has begun."""
+use its durable actors. Before that, it goes back from an upgrade that it has started."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""`launch` starts the citizens beside the coordinator. An older coordinator does not expect that,
-and finds them as it does after a restart."""
+"""`launch` starts the citizens alongside the coordinator. An older coordinator does not expect
+that, and finds them as it does after a restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hosts and citizens of later releases will get these forms from those of 0.15."""
+"""Hosts and citizens of later releases will get these forms from 0.15 processes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""The open runs of an earlier release go on, whatever the functions and arguments of their steps.
-`jobs.py` wrote the files."""
+"""The open runs of an earlier release continue, whatever the functions and arguments of their
+steps. `jobs.py` wrote the files."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Runs of earlier releases go on. `journal-1` has a group of release 0.9.0 and its source, with one
-run that waits for its signal. `journals.py` wrote `journal-2`."""
+"""Runs of earlier releases continue. `journal-1` has a group of release 0.9.0 and its source, with
+one run that waits for its signal. `journals.py` wrote `journal-2`."""
 
 from __future__ import annotations
 

@@ -60,7 +60,7 @@ def await_state(client: Program, key: str, state: str, waits_for: str = "") -> N
 
 
 def begin_runs(shop: Shop) -> None:
-    """Start runs while the bank is away, and wait until they can get no further."""
+    """Start runs while the bank is away, and wait until they are blocked."""
     old = shop.old
     (shop.folder / "outage").touch()
     for key in ("pinned", "declined", "declined later", "restarted"):
@@ -83,7 +83,7 @@ def begin_runs(shop: Shop) -> None:
 
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
-    """The runs have begun with code that charges euros. The current code charges cents."""
+    """The runs started with code that charges euros. The current code charges cents."""
     folder = tmp_path_factory.mktemp("orders")
     packages = Packages(folder, OLDEST_SERVED_RELEASE)
     with old_and_new(packages) as (old, new):
@@ -183,7 +183,7 @@ def test_searches_find_the_earlier_runs(shop: Shop) -> None:
 
 
 def test_the_replicas_agree_and_start_again_from_their_files(shop: Shop) -> None:
-    """This test is the last, because it ends the old client's connection."""
+    """This test is the last, because it closes the old client's connection."""
     new = shop.new
     digests = new.ask("[citizen.digest for citizen in island.settled(LIMIT_S).citizens]")
     assert len(digests) == 3 and len(set(digests)) == 1

@@ -1,4 +1,4 @@
-"""Open runs of an earlier release go on with their limits, schedules and checkpoints: from the
+"""Open runs of an earlier release continue with their limits, schedules and checkpoints: from the
 files that `pipelines.py` wrote, and through a live upgrade."""
 
 from __future__ import annotations

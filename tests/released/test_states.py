@@ -1,4 +1,4 @@
-"""The state that earlier releases have stored or sent is read whole, and goes on as it would have
+"""The state that earlier releases stored or sent is read whole, and continues as it would have
 there."""
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""This release meets a real island of the last release that is too old to run beside it. It refuses
-that island, and each way that its error names leads to a working one."""
+"""This release meets a real island of the last release that is too old to run alongside it. It
+rejects that island, and each way that its error names leads to a working one."""
 
 from __future__ import annotations
 

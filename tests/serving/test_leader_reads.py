@@ -1,4 +1,5 @@
-"""Reads at the leader: short answers at once, long ones in the background, with a size limit."""
+"""Reads at the leader: short responses immediately, long ones in the background, with a size
+limit."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def test_another_citizen_resumes_where_the_archive_ends(tmp_path: Path) -> None:
 
 
 def test_the_archive_reaches_as_far_as_any_writer(tmp_path: Path) -> None:
-    """One writer that has ended soon may have begun the last file."""
+    """One writer that exited early may have started the last file."""
     url = str(tmp_path)
     first, second = begun(url), writer(url)
     assert second.open() is not None
@@ -156,7 +156,7 @@ def test_a_citizen_that_writes_late_hides_nothing(tmp_path: Path, clock: type[Cl
 
 
 def test_of_two_ways_the_longer_one_is_taken(tmp_path: Path) -> None:
-    """Another citizen has begun anew, although the log has no gap."""
+    """Another citizen has started over, although the log has no gap."""
     url = str(tmp_path)
     own, other = begun(url), writer(url)
     own.append(entries(1, 10), "1")

@@ -191,7 +191,7 @@ def test_a_file_that_is_replaced_or_gone_takes_nothing_more(tmp_path: Path) -> N
 
 
 def test_a_journal_that_another_process_has_just_deleted_has_no_size(tmp_path: Path) -> None:
-    """Several nodes can list the same directory at once, and each closes its files."""
+    """Several nodes can list the same directory concurrently, and each closes its files."""
     (tmp_path / "a.citizen").write_bytes(b"four")
     (tmp_path / "a.citizen-wal").symlink_to(tmp_path / "gone")
     assert size_on_disk(tmp_path / "a.citizen") == 4

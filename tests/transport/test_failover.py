@@ -21,7 +21,7 @@ from paxos_ray.wire.signing import NO_SECRET
 
 
 class FakeRelay:
-    """The handle of a relay, which answers only while `answers` is true."""
+    """The handle of a relay, which responds only while `answers` is true."""
 
     def __init__(self) -> None:
         self._actor_id = uuid.uuid4().bytes

@@ -22,7 +22,7 @@ PART = ReadPages(ticket=b"ticket", digests=())
 
 
 class Donor:
-    """Answers each request with the way by which it has come."""
+    """Responds to each request with the route that it took."""
 
     credentials = NO_SECRET
 

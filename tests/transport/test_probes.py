@@ -1,4 +1,4 @@
-"""A node is cut off if its system does not answer, whatever its processes do."""
+"""A node is cut off if its system does not respond, whatever its processes do."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_port_behind_a_firewall_is_not_used(monkeypatch: pytest.MonkeyPatch) -
 
 
 class QuietLine:
-    """A line whose calls have no answers, except perhaps for echoes."""
+    """A line whose calls have no responses, except perhaps for echoes."""
 
     silent_s = 3_600.0
 

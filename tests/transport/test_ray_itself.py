@@ -218,7 +218,8 @@ class Awaiting:
 
 @pytest.mark.slow
 def test_a_task_s_result_with_the_first_handle_can_be_awaited(name: str) -> None:
-    """Ray unpickles it in the thread that takes in all answers, also that of `ray.get_actor`."""
+    """Ray unpickles it in the thread that receives all responses, including the one for
+    `ray.get_actor`."""
     counter = paxos_ray.launch(name).counter("sold")
     asked = Awaiting.remote().value.remote([ray.put(counter)])  # type: ignore[attr-defined]
     assert ray.get(asked, timeout=LIMIT_S) == 0

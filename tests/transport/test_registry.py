@@ -27,8 +27,8 @@ CALL = ("count", "increment", (1,))
 
 
 class Handle:
-    """The parts of a coordinator's handle that clients need. It answers `greet` only if it has a
-    cluster id, `republic`."""
+    """The parts of a coordinator's handle that clients need. It responds to `greet` only if it has
+    a cluster id, `republic`."""
 
     def __init__(self, id: str, republic: str = "", credentials: Credentials = OPEN) -> None:
         self._actor_id = id.encode()
@@ -44,8 +44,8 @@ class Handle:
 
 
 class Connection:
-    """A fake of Ray that knows the coordinators of two islands. For the namespace `late` it answers
-    only when `answers` is set."""
+    """A fake of Ray that knows the coordinators of two islands. For the namespace `late` it
+    responds only when `answers` is set."""
 
     def __init__(self) -> None:
         self.coordinators = {

@@ -1,4 +1,4 @@
-"""Which coordinator a client uses after its own has ended for good."""
+"""Which coordinator a client uses after its own has stopped permanently."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The limits that docs/streams.md and docs/types.md state are those of the code."""
+"""The limits that docs/streams.md and docs/types.md state match the code."""
 
 from __future__ import annotations
 

@@ -275,7 +275,7 @@ def family(watcher: int) -> list[int]:
 
 
 def watcher_of(process: subprocess.Popen[str]) -> int:
-    """Wait for the object's first answer, and return the id of its first process."""
+    """Wait for the object's first response, and return the id of its first process."""
     assert process.stdout is not None
     assert process.stdout.readline() == "1\n"
     (watcher,) = children_of(process.pid)

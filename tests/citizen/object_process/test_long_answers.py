@@ -1,4 +1,4 @@
-"""Long queries of an object in a separate process are answered by a forked copy of it."""
+"""Long queries of an object in a separate process are served by a forked copy of it."""
 
 from __future__ import annotations
 

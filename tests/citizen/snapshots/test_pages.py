@@ -26,7 +26,7 @@ def rows_of(file):
 
 
 class Join:
-    """A donor and a receiver. `events` has what happens before the answer with each number."""
+    """A donor and a receiver. `events` holds what happens before each numbered response."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -200,7 +200,7 @@ def test_a_donor_of_an_earlier_release_sends_rows(join):
 
 
 def test_pages_in_an_earlier_format_are_rejected_immediately(join):
-    """They may lack checksums, which a copy of the rows has."""
+    """They may be missing the checksums that a copy of the rows has."""
     with join.donor.file.connection() as db:
         db.execute("PRAGMA user_version = 0")
     join.donor.file.truncate_wal()

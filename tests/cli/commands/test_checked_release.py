@@ -1,4 +1,4 @@
-"""`paxos-ray deploy` deploys what it has checked, and a refusal changes nothing."""
+"""`paxos-ray deploy` deploys what it has checked, and a rejection changes nothing."""
 
 from __future__ import annotations
 

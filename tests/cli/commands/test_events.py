@@ -1,4 +1,4 @@
-"""`paxos-ray events`, with an island that gives prepared answers."""
+"""`paxos-ray events`, with an island that returns canned responses."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ class Job:
 
 @pytest.fixture
 def shop(monkeypatch):
-    """One run has ended, two wait for the rate, and two for `max_runs`."""
+    """One run has finished, two wait for the rate, and two for `max_runs`."""
     with testing.island("shop") as island:
         monkeypatch.setattr(cluster, "running", lambda _: only_results(sys.stderr))
         monkeypatch.setattr(secret, "attach", lambda _: island)

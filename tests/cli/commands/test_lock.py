@@ -129,7 +129,7 @@ def test_a_script_can_clean_up(run: Any) -> None:
 
 
 def test_a_signal_counts_even_if_it_does_not_wake_the_main_thread(run: Any) -> None:
-    """It may reach another thread, or the main one just before that begins to wait."""
+    """It may reach another thread, or the main one just before it starts to wait."""
 
     def interrupt() -> None:
         signal.pthread_kill(threading.get_ident(), signal.SIGTERM)

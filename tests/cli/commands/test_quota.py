@@ -1,4 +1,4 @@
-"""`paxos-ray quota`, with an island that gives prepared answers."""
+"""`paxos-ray quota`, with an island that returns canned responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The output of `paxos-ray replay` for records that match, that differ, and that are refused."""
+"""The output of `paxos-ray replay` for records that match, that differ, and that are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`runs ask` prints a reply, and `runs show` lists requests with their answers."""
+"""`runs ask` prints a reply, and `runs show` lists requests with their responses."""
 
 from __future__ import annotations
 

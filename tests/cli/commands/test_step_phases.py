@@ -29,7 +29,7 @@ GPU = {"detached": True, "ray_options": {"num_gpus": 1, "memory": 10**9}}
 
 
 def train():
-    """It ignores a cancellation, and ends when the test allows that."""
+    """It ignores a cancellation, and finishes when the test allows that."""
     while not context().island.map("gates").get(f"{context().attempt}"):
         time.sleep(0.005)
     return context().attempt
@@ -60,7 +60,7 @@ def command(jobs, program):
 
 @pytest.fixture
 def cluster_has_room(monkeypatch):
-    """No process begins until this is set."""
+    """No process starts until this is set."""
     room = threading.Event()
     start = LocalStepProcess.start
 

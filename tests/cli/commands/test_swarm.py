@@ -144,7 +144,7 @@ def test_json_has_the_same_results(
 
 
 def interrupted_at(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Interrupt the command when the schedule with this seed begins."""
+    """Interrupt the command when the schedule with this seed starts."""
     run = swarm.run_schedule
 
     def interrupted(at: int, **options: Any) -> Any:

@@ -73,7 +73,7 @@ def search(browser: Any, query: str) -> None:
 
 
 def drawn(browser: Any, selector: str) -> list[str]:
-    """The texts in the diagrams that match a CSS selector."""
+    """The labels in the diagrams that match a CSS selector."""
     script = "return [...document.querySelectorAll(arguments[0])].map((e) => e.textContent)"
     return list(browser.execute_script(script, f".diagram {selector}"))
 

@@ -1,4 +1,4 @@
-"""The server of the pages: who gets an answer, and which files it serves."""
+"""The server of the pages: who gets a response, and which files it serves."""
 
 from __future__ import annotations
 

@@ -35,7 +35,8 @@ QUERY: Any = ("sold", "value", ())
 
 @pytest.fixture(autouse=True)
 def _unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The test answers the calls, and may be slow to. Only tests of time limits have short ones."""
+    """The test responds to the calls, and may be slow to. Only tests of timeouts have short
+    ones."""
     monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 10 * SOON_S)
     monkeypatch.setattr(replica_reads, "NO_QUORUM_AFTER_S", 10 * SOON_S)
 
@@ -50,7 +51,7 @@ def at(entry: int) -> Position:
 
 
 class PendingLook:
-    """A call to a citizen that is not answered yet."""
+    """A call to a citizen that has no response yet."""
 
     def __init__(self, id: str, request: bytes) -> None:
         self.id = id
@@ -59,7 +60,7 @@ class PendingLook:
         self.future: Future[Any] = Future()
 
     def forward_to(self, done: Callable[..., None]) -> None:
-        """Have `done` called with the answer, or the error, in the event loop."""
+        """Have `done` called with the response, or the error, in the event loop."""
 
         def back(future: Future[Any]) -> None:
             error = future.exception()
@@ -79,7 +80,7 @@ class PendingLook:
         self.future.set_result(seal((position, encode_replies(replies), roster)))
 
     def has_none(self, position: Position | None) -> None:
-        """Answer that the citizen's state is only at `position`, or that it has no state."""
+        """Respond that the citizen's state is only at `position`, or that it has no state."""
         self.future.set_result(seal((position, None, None)))
 
     def answers_with(self, sealed: Any) -> None:
@@ -104,7 +105,7 @@ class Directory(CitizenDirectory):
 
 
 class World:
-    """An island as a client sees it. The test answers the calls."""
+    """An island as a client sees it. The test responds to the calls."""
 
     def __init__(self, *citizens: str) -> None:
         self.roster: ReplicaRoster | None = ReplicaRoster(1, citizens)

@@ -1,4 +1,4 @@
-"""A watch gets each event once, in order and without gaps, whatever answers arrive."""
+"""A watch gets each event once, in order and without gaps, whatever responses arrive."""
 
 from __future__ import annotations
 

@@ -89,7 +89,7 @@ def test_a_watch_ends_when_the_island_was_shut_down(asked: str) -> None:
 
 
 def trimmed(*_: Any) -> bytes:
-    """The answer of a citizen that has trimmed the next events."""
+    """The response of a citizen that has trimmed the next events."""
     return seal([(GONE, (), Position(1, 9), Position(1, 5))])
 
 

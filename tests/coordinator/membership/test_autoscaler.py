@@ -24,7 +24,7 @@ RULES = Autoscale(3, 5, reads_per_citizen=10, window_s=1, calm_s=2)
 
 class Loader:
     """A client in a process of its own that writes and reads without pause, and checks each
-    answer."""
+    response."""
 
     def __init__(self, island: str, name: str) -> None:
         self._island = paxos_ray.attach(island)

@@ -33,7 +33,7 @@ def stored(files: int = 10 * GB, state: int | None = 8 * GB) -> IslandReport:
 
 @pytest.fixture
 def room(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
-    """The room on each node that answers."""
+    """The free space on each node that responds."""
     free = {"small": 9 * GB, "large": 25 * GB}
     monkeypatch.setattr(disks, "room_on", lambda ids, _: {n: free[n] for n in ids if n in free})
     monkeypatch.setattr(disks, "living_nodes", lambda: NODES)
@@ -107,7 +107,7 @@ def test_a_node_that_does_not_respond_is_tried(room: dict[str, int]) -> None:
 
 
 def test_a_small_disk_attracts_no_citizen(room: dict[str, int]) -> None:
-    """Its successor would be placed beside it, and would have to move, too."""
+    """Its successor would be placed next to it, and would have to move, too."""
 
     async def run() -> None:
         scene = Scene()

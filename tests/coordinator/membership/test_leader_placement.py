@@ -124,7 +124,7 @@ def test_the_leader_stays_where_it_is_while_anything_is_wrong(
 def test_a_removal_that_a_former_coordinator_asked_for_does_not_keep_the_leader_away(
     leaving: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No citizen can take the seat, and the present coordinator has no reason to launch one."""
+    """No citizen can take the seat, and the current coordinator has no reason to launch one."""
 
     async def play() -> None:
         cluster = FakeCluster()
@@ -144,7 +144,7 @@ def test_a_removal_that_a_former_coordinator_asked_for_does_not_keep_the_leader_
 
 
 def test_hints_without_effect_do_not_use_up_the_handovers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A leader ignores hints for some seconds after a citizen has not answered it."""
+    """A leader ignores hints for some seconds after a citizen failed to respond to it."""
 
     async def play() -> None:
         cluster = FakeCluster()

@@ -304,7 +304,7 @@ def test_when_a_majority_is_back_the_other_citizens_get_more_time_to_return() ->
 
 
 def test_a_new_coordinator_knows_the_nodes_before_it_launches_a_citizen() -> None:
-    """Otherwise Ray would start it beside another one, and it would have to move."""
+    """Otherwise Ray would start it next to another one, and it would have to move."""
 
     async def run() -> None:
         router = Router("island", Settings())

@@ -1,4 +1,4 @@
-"""A node that does not answer may have the files of an island."""
+"""A node that does not respond may have the files of an island."""
 
 from types import SimpleNamespace
 

@@ -28,7 +28,8 @@ USUAL = Pace(0.001, 0.0001, 0.0, 0.1, 0.1, 0, True)
 
 
 class Scene:
-    """The citizens `a`, `b` and `c`, on nodes of these names. `a` leads, beside the coordinator."""
+    """The citizens `a`, `b` and `c`, on nodes of these names. `a` leads, next to the
+    coordinator."""
 
     def __init__(self, cluster, router):
         self.cluster = cluster

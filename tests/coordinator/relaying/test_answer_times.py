@@ -1,4 +1,4 @@
-"""How soon silence is suspicious, depending on how quickly citizens have answered lately."""
+"""How soon silence is suspicious, depending on how quickly citizens have responded lately."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Setup:
 
 @pytest.fixture
 def quiet() -> Setup:
-    """A whole window has passed with quick answers."""
+    """A whole window has passed with quick responses."""
     setup = Setup()
     setup.observe(WINDOW_S)
     return setup

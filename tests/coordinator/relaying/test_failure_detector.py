@@ -1,4 +1,4 @@
-"""Which citizens the failure detector suspects, depending on how their processes answer."""
+"""Which citizens the failure detector suspects, depending on how their processes respond."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SOON_S = 60.0
 
 
 class Remote:
-    """A method of a process that answers probes, does not answer, or is dead: see `answer`."""
+    """A method of a process that responds to probes, does not respond, or is dead: see `answer`."""
 
     def __init__(self, answer: str) -> None:
         self.answer = answer
@@ -63,7 +63,7 @@ def soon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Setup:
-    """One citizen for each of `answers`. The first one has an unanswered call."""
+    """One citizen for each of `answers`. The first one has a pending call."""
 
     def __init__(self, *answers: str) -> None:
         self.members: dict[str, Member] = {}
@@ -88,7 +88,7 @@ class Setup:
 
     async def play(self, condition: Callable[[], bool]) -> None:
         """Run the failure detector until `condition()` is true. Meanwhile a call to the first
-        citizen is unanswered."""
+        citizen is pending."""
         looking = asyncio.create_task(self.watch.run())
         call = expected(self.first)
         await until_async(condition)
@@ -98,7 +98,7 @@ class Setup:
 
 
 def expected(member: Member, done: Callable[[Any], None] = lambda _: None) -> PendingAnswer:
-    """A call to this citizen that is not answered."""
+    """A call to this citizen that gets no response."""
     now = asyncio.get_running_loop().time()
     return PendingAnswer(member, done, None, now, SOON_S, owed=False)  # type: ignore
 

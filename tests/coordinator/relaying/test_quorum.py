@@ -1,4 +1,4 @@
-"""When the lack of a majority is reported, and how callers that wait learn of it."""
+"""When the loss of the majority is reported, and how callers that wait learn of it."""
 
 from __future__ import annotations
 

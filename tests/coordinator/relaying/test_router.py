@@ -1,4 +1,4 @@
-"""How often a relay calls citizens, in particular those that do not answer."""
+"""How often a relay calls citizens, in particular those that do not respond."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def ray(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def turn_of(republic: str) -> bytes:
-    """Return the answer of a citizen of the cluster `republic`, which claims to be the leader."""
+    """Return the response of a citizen of the cluster `republic`, which claims to be the leader."""
     government = Government(
         position=Position(9, 0),
         majority=("b",),

@@ -84,7 +84,7 @@ def fill(cart, articles=ARTICLES):
 
 
 def end(program, carts):
-    """End a program, when the host has stored what it knows of the program's calls."""
+    """Stop a program once the host has stored what it knows of the program's calls."""
     program.actors("carts")[KEY].read()
     carts.cancel("no actor")
     program.end_session()
@@ -168,7 +168,7 @@ def test_a_kept_call_that_was_applied_is_not_applied_again(island, carts, approv
 
 
 def test_a_kept_call_that_no_host_has_confirmed_is_not_applied(island, carts, approval):
-    """It may have been answered, and nothing shows that when its caller has ended."""
+    """It may have completed, and nothing shows that when its caller has exited."""
     call = WireCall(1, f"s{KEY}", "add", pickle.dumps(((0,), {}), 5), 0, None, None)
     kept = placeholders.posting("carts", call.key, Placeholder("an ended caller", 1, call))
     island._client.write(kept.change).result(SOON_S)

@@ -46,7 +46,7 @@ def begin_pass(rig):
 
 
 def posted(rig, error=None):
-    """Answer the writes of placeholders and kept calls, and return these."""
+    """Acknowledge the writes of placeholders and kept calls, and return these."""
     messages = []
     while "deliver" in rig.questions:
         asked = rig.answer("deliver", 1, error)
@@ -214,7 +214,7 @@ def test_kept_calls_fill_at_most_half_of_each_limit(limit):
 
 
 def lag(rig, waiting, answered):
-    """Let later calls be answered, while the first ones wait. Returns the requests for notes."""
+    """Let later calls complete while the first ones wait. Returns the requests for notes."""
     for number in range(waiting + answered):
         rig.call(KEY if number < waiting else NEIGHBOUR)
     rig.respond(*rig.connect(), *range(waiting + 1, waiting + answered + 1))

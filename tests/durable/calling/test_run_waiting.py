@@ -1,4 +1,4 @@
-"""Waits for a run, on an island whose answers and events come from the test."""
+"""Waits for a run, on an island whose responses and events come from the test."""
 
 import asyncio
 from unittest.mock import AsyncMock, Mock

@@ -1,4 +1,4 @@
-"""Both kinds of waiters, and the calls of the store, with a client that answers as it is told."""
+"""Both kinds of waiters, and the calls of the store, with a client that responds as it is told."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""A step that waits for a run during an outage keeps its own time limit, and holds up no other."""
+"""A step that waits for a run during an outage keeps its own timeout, and holds up no other."""
 
 from __future__ import annotations
 

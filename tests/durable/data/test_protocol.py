@@ -46,7 +46,7 @@ def test_only_plain_tuples_are_sent(named, sent) -> None:
 
 
 def test_the_rows_of_a_commit_keep_their_types() -> None:
-    """They are taken from annotations, but decide which entries of a log are refused."""
+    """They are taken from annotations, but decide which entries of a log are rejected."""
     kinds = ActorStore.changes["commit"].parameters
     assert {name: kind.description for name, kind in kinds.items()} == {
         "host": "text",

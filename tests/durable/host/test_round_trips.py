@@ -18,7 +18,7 @@ class Job:
 
 @pytest.fixture
 def queries(monkeypatch):
-    """The methods, arguments and answers of the store's queries."""
+    """The methods, arguments and results of the store's queries."""
     found = []
     query = ActorStore.query
 

@@ -98,7 +98,7 @@ class Parent:
 
 
 def start_without_ticks(local, monkeypatch, method):
-    """A run with many long steps. It goes on just after a tick, and no other tick comes."""
+    """A run with many long steps. It continues just after a tick, and no other tick comes."""
     gates = local.actors("gates", Gate)
     run = getattr(local.actors("parents", Parent, hosts=1)["a"], method).start()
     until(lambda: len(gates) == MANY_STEPS)

@@ -1,4 +1,4 @@
-"""What would go wrong in silence in a copy of an application's files is refused."""
+"""What would go wrong in silence in a copy of an application's files is rejected."""
 
 import sqlite3
 import sys

@@ -1,4 +1,4 @@
-"""Work waits for an import that is slow or fails, and goes on by itself."""
+"""Work waits for an import that is slow or fails, and continues by itself."""
 
 import sys
 import threading

@@ -20,7 +20,8 @@ RECORD = SourceRecord(FILES.digest, ["depot"], "depot", "Order", [], [], [])
 
 @pytest.fixture
 def reports(monkeypatch):
-    """Each trial takes one of these, instead of a process that takes seconds. None never ends."""
+    """Each trial takes one of these, instead of a process that takes seconds. None never
+    finishes."""
     reports = []
 
     def run(command, timeout, **_):

@@ -1,4 +1,4 @@
-"""The main version of a process, and those beside it."""
+"""The main version of a process, and the versions loaded alongside it."""
 
 import builtins
 import importlib

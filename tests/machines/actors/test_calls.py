@@ -21,7 +21,7 @@ START = *RUN, "work", b"payload", b"", True
 
 
 def test_only_the_state_machines_name_operations_by_strings():
-    """They lie below `calls`. All other code must let the type checker see its calls."""
+    """They are stored under `calls`. All other code must let the type checker see its calls."""
     operations = {*Store.changes, *Store.queries}
     for path in PACKAGE.rglob("*.py"):
         named = set(re.findall(r"""["']actors\.(\w+(?=["'])|[{%])""", path.read_text("utf-8")))

@@ -1,4 +1,4 @@
-"""A run whose parts lie in its record behaves as one whose parts have rows of their own."""
+"""A run whose parts are stored in its record behaves as one whose parts have rows of their own."""
 
 import pickle
 from contextlib import suppress

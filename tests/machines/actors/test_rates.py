@@ -44,7 +44,7 @@ class Rated(Store):
         super().wait(ms)
 
     def attempt(self) -> bool:
-        """Ask for a permit, and use it at once. Returns whether there was one."""
+        """Ask for a permit, and use it immediately. Returns whether there was one."""
         self._commit([tuple(PermitRow(SLOT, KEY, "id", "ask", "model", "permit"))], [])
         has_permit = bool(self.tables.permits)
         self._commit([], ["permit"])

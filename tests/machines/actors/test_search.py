@@ -28,7 +28,7 @@ TAGS = (), (("a", ""),), (("a", "1"),), (("a", "1"), ("b", "2")), (("b", "rare")
 
 
 class Runs(Store):
-    """Plays a program and a host. `attributes` has those of the runs by their ids."""
+    """Plays a program and a host. `attributes` maps each run's id to its attributes."""
 
     def __init__(self, log: Any, level: int = LEVEL) -> None:
         super().__init__(Shop(log), level)
@@ -119,7 +119,7 @@ def drawn_filter(random: Random, end_ms: int) -> RunFilter:
 
 
 def pages(replica: Replica, wanted: RunFilter, most: int = 1_000) -> list[list[int]]:
-    """The numbers of the runs in the answer to each query."""
+    """The numbers of the runs in the result of each query."""
     answers = []
     before = maxsize
     while before:

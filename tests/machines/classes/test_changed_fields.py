@@ -1,4 +1,4 @@
-"""Fields and members of changed classes are matched by name, or the upgrade is refused."""
+"""Fields and members of changed classes are matched by name, or the upgrade is rejected."""
 
 from __future__ import annotations
 

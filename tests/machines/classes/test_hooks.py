@@ -1,4 +1,4 @@
-"""Notifications to objects: governments, ends of sessions, alarms."""
+"""Notifications to objects: governments, session closures, alarms."""
 
 from __future__ import annotations
 

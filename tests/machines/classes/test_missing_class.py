@@ -121,7 +121,7 @@ def test_missed_hooks_are_called_later(shop: Shop) -> None:
 def test_another_python_cannot_repeat_calls_from_the_log(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Their results were acknowledged, so they must not be refused now."""
+    """Their results were acknowledged, so they must not be rejected now."""
     old, log = shop.replica, shop.log
     log.append(encode_runs("2.7"))
     monkeypatch.setattr(replica, "PYTHON", "2.7")
@@ -148,7 +148,7 @@ def test_another_python_cannot_repeat_calls_from_the_log(
 
 
 def test_the_calls_of_timers_are_not_left_out(shop: Shop) -> None:
-    """Only the other Python can repeat it, also if no client has called."""
+    """Only the other Python can repeat it, even if no client has called."""
     shop.deploy(Reminders)
     shop.call("set", 10, "tea")
     shop.log.append(encode_runs("2.7"))

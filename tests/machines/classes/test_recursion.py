@@ -128,7 +128,7 @@ def test_only_a_call_that_runs_out_of_stack_is_repeated() -> None:
 
 
 def test_overlapping_calls_of_two_threads_restore_the_limit() -> None:
-    """The first call ends while the second one still needs its room."""
+    """The first call finishes while the second one still needs its space."""
     limit = sys.getrecursionlimit()
     larger = on_larger_stack(sys.getrecursionlimit)
     started, may_end = threading.Event(), threading.Event()

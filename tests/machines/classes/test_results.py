@@ -28,7 +28,7 @@ SESSION = Position(1, 1)
 
 @replicated
 class Box:
-    """Answers with lists of any length."""
+    """Returns lists of any length."""
 
     def __init__(self) -> None:
         self.count = 0

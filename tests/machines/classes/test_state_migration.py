@@ -77,7 +77,7 @@ def below(log: Any) -> Shop:
 @pytest.mark.parametrize("source", [ORDERS, COUNTS], ids=["referred to", "only in calls"])
 @pytest.mark.parametrize("module", ["shop.orders", "purchases", "__main__"])
 def test_classes_follow_their_module(shop: Shop, source: str, module: str) -> None:
-    """Programs with the old names go on working, also after further upgrades."""
+    """Programs with the old names keep working, even after more upgrades."""
     old = program(STATE + source, "orders")
     shop.deploy(old.Orders)
     count = shop.call("add", old.State.OPEN)

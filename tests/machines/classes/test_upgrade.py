@@ -263,7 +263,7 @@ def test_code_that_was_changed_in_place_is_sent_again(shop: Shop) -> None:
 
 
 def test_a_class_that_comes_with_a_call_may_extend_one_of_the_object(shop: Shop) -> None:
-    """Also if it comes from another process, with a copy of that class."""
+    """Even if it comes from another process, with a copy of that class."""
     source = FIRST + "    def is_one(self, item):\n        return isinstance(item, Item)\n"
     shop.deploy(program(source).Stall)
     other = program(source + "\nclass Special(Item):\n    pass\n")

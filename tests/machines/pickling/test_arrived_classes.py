@@ -74,7 +74,7 @@ def shop_at(level: int) -> Shop:
 
 
 def checked(shop: Shop) -> Any:
-    """The object's answer, which must be the same after a snapshot."""
+    """The object's result, which must be the same after a snapshot."""
     answer = shop.ask("check")
     shop.log.replica = shop.twin()
     assert shop.ask("check") == answer

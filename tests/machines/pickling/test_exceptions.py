@@ -34,7 +34,7 @@ class Missing(Exception):
 
 
 class Unknown(KeyError):
-    """Its constructor accepts `args`, but makes another text of them."""
+    """Its constructor accepts `args`, but makes a different message from them."""
 
     def __init__(self, article: str) -> None:
         super().__init__(f"no {article}")
@@ -102,7 +102,7 @@ class Abort(BaseException):
 
 
 class Locked(Exception):
-    """Its text needs an attribute that cannot be pickled."""
+    """Its message needs an attribute that cannot be pickled."""
 
     def __init__(self, article: str) -> None:
         super().__init__(article, threading.Lock())
@@ -113,7 +113,7 @@ class Locked(Exception):
 
 
 class Taciturn(Exception):
-    """Has no text: making it raises."""
+    """Has no message, because `str` raises."""
 
     def __str__(self) -> str:
         raise ValueError("no words")

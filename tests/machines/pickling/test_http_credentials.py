@@ -35,7 +35,7 @@ def headers():
 
 
 def answer(request):
-    """A redirect, and then a refusal that quotes a key."""
+    """A redirect, and then a rejection that quotes a key."""
     fields = {"Set-Cookie": f"id={token('set')}; Path=/", "Retry-After": "7"}
     if "/old" in str(request.url):
         return 302, {**fields, "Location": url().replace("old", "new")}, b""

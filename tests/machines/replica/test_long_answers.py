@@ -1,4 +1,5 @@
-"""Long answers of maps and queues are sent in parts. They are the same as otherwise, or refused."""
+"""Long responses of maps and queues are sent in parts. They are the same as otherwise, or
+rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A replica measures its objects, and refuses growth while the log says that it is full."""
+"""A replica measures its objects, and rejects growth while the log says that it is full."""
 
 from __future__ import annotations
 

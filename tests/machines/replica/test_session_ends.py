@@ -40,8 +40,8 @@ def tell_everybody(patch: pytest.MonkeyPatch) -> None:
 
 
 def run_history(log: Any, seed: int) -> list[Any]:
-    """Return the results of entries that create and retire objects and end many sessions at
-    once."""
+    """Return the results of entries that create and retire objects and end many sessions at the
+    same time."""
     rng = random.Random(seed)
     outcomes: list[Any] = []
     calls: dict[Position, int] = {}
@@ -100,7 +100,7 @@ def level_3(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def drained(log: Any, reload: bool = False) -> tuple[list[int], list[Any]]:
-    """Append entries that let time pass until nothing is due. Return how many things ended before
+    """Append entries that let time pass until nothing is due. Return how many things expired before
     each entry, and the items in the queue. With `reload`, a replica restored from a snapshot
     continues after each entry."""
     counts = []

@@ -170,7 +170,7 @@ def test_sessions_also_expire_at_a_government(log: Any, increment: Any) -> None:
 
 
 def test_attack_27_only_differences_of_stamps_count(new_log: Any, increment: Any) -> None:
-    """The same sessions expire wherever the stamps begin. Only a real pause ends a session."""
+    """The same sessions expire wherever the stamps start. Only a real pause ends a session."""
     outcomes = []
     for origin in (0, 1, 10**6, 10**15, 2**80):
         log = new_log()

@@ -1,4 +1,4 @@
-"""Standard objects refuse bad input, which then changes nothing."""
+"""Standard objects reject bad input, which then changes nothing."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ class Clock:
 def test_users_classes_publish_extended_values_from_feature_level_2_on(
     log: Any, level: int
 ) -> None:
-    """Citizens of release 0.1.0 refuse such events, and the call with them."""
+    """Citizens of release 0.1.0 reject such events, and the call with them."""
     log.replica.level = level
     deployed = (*pack_for_deployment(Clock), pack_arguments("Clock", (), {}, 1_000))
     call = ("clock", "announce", (pack_arguments("announce", (), {}, 1_000),))

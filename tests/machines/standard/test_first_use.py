@@ -122,7 +122,7 @@ def test_an_object_of_another_kind_is_not_touched(shop: Shop, kind: str) -> None
 
 @pytest.mark.parametrize("kind", ["list", "set"])
 def test_a_kind_exists_from_its_feature_level_on(shop: Shop, kind: str) -> None:
-    """Before, every citizen must refuse it in the same words as one that does not know it."""
+    """Before, every citizen must reject it in the same words as one that does not know it."""
     create, first = ("", "create", ("x", kind)), ("x", f"{kind}.clear", ())
     for reply in shop.send(create, first):
         assert str(error_of(reply)) == (

@@ -1,4 +1,4 @@
-"""Each standard object agrees with its model, for any calls, ends of sessions and restores."""
+"""Each standard object agrees with its model, for any calls, session closures and restores."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_all_methods_are_tested(machine: type[Standard]) -> None:
 
 
 def transaction_is_not_undone(patch: pytest.MonkeyPatch) -> None:
-    """The changes of a refused transaction are not undone."""
+    """The changes of a rejected transaction are not undone."""
     plant(patch, Map, "transaction", "for step in reversed(undo):", "for step in ():")
     patch.setattr(Map.changes["transaction"], "function", vars(Map)["transaction"])
 

@@ -1,4 +1,4 @@
-"""Which values are accepted for numbers, texts and flags, and what they are converted to."""
+"""Which values are accepted for numbers, strings and flags, and what they are converted to."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plain values as bytes: they are read back unchanged, all else is refused, and no code runs."""
+"""Plain values as bytes: they are read back unchanged, all else is rejected, and no code runs."""
 
 from __future__ import annotations
 

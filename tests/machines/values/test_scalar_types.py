@@ -1,4 +1,4 @@
-"""Dates, times, decimals and UUIDs: their texts, and when two values are equal."""
+"""Dates, times, decimals and UUIDs: their string forms, and when two values are equal."""
 
 from __future__ import annotations
 

@@ -71,15 +71,15 @@ def test_a_small_swarm_holds_and_does_all_it_should() -> None:
 
 
 def test_a_citizen_that_loads_for_long_catches_up_with_two_entries_a_pulse() -> None:
-    """New citizens once delayed trimming, were removed after the time limit, and were added again,
-    for ever."""
+    """New citizens once delayed trimming, were removed after the timeout, and were added again,
+    forever."""
     plan = draw(5355304)
     slow = replace(plan, load_ms=12 * plan.settings.timeout)
     assert Schedule(5355304, plan=slow).run().failure is None
 
 
 def test_a_citizen_that_catches_up_slowly_has_time_to_load() -> None:
-    """New citizens once had a limit of six timeouts for that, and were added again, for ever."""
+    """New citizens once had a limit of six timeouts for that, and were added again, forever."""
     assert run_schedule(11044835).failure is None
 
 

@@ -1,4 +1,4 @@
-"""Islands with slow links and slow processes make progress, because their time limits grow."""
+"""Islands with slow links and slow processes make progress, because their timeouts grow."""
 
 from __future__ import annotations
 

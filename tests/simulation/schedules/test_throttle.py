@@ -1,4 +1,4 @@
-"""Schedules in which the leaders' queue and log are small: proposals are refused, and all checks
+"""Schedules in which the leaders' queue and log are small: proposals are rejected, and all checks
 pass.
 """
 
@@ -26,7 +26,7 @@ LARGEST = ENTRY_HEFT + 64 + 512
 
 
 class Throttled(Legislator):
-    """Checks its queue and log whenever it is asked for a pulse, and counts refused proposals."""
+    """Checks its queue and log whenever it is asked for a pulse, and counts rejected proposals."""
 
     refused: ClassVar[dict[str, int]] = {}
 

@@ -93,7 +93,7 @@ def test_it_is_neither_recorded_nor_shrunk(tmp_path: Path) -> None:
 
 
 def test_a_caller_that_its_host_has_dropped_asks_for_the_replies_that_it_has_missed() -> None:
-    """It does so when the serial numbers of responses have a gap, so they must not begin anew."""
+    """It does so when the serial numbers of responses have a gap, so they must not start over."""
     host = Host("actors", "h", Mock(), HostSettings(), HostedCode())
     responses = list[HostResponse]()
     for now in (CALLER_IDLE_S, 2 * CALLER_IDLE_S):

@@ -1,4 +1,4 @@
-"""Simulated clients of counters get right answers, and planted bugs are found."""
+"""Simulated clients of counters get correct results, and planted bugs are found."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_the_same_seed_is_the_same_run() -> None:
 
 
 def reads_without_confirm(replace: Replace) -> None:
-    """A citizen that considers itself leader answers at once."""
+    """A citizen that considers itself leader responds immediately."""
 
     def read(self: ClientNetwork, citizen: Any, floor: Any, on_outcome: Any) -> None:
         if citizen.alive and citizen.stateful:
@@ -92,7 +92,7 @@ def reads_without_confirm(replace: Replace) -> None:
 
 
 def lost_increment(replace: Replace) -> None:
-    """Some increments are answered and then lost."""
+    """Some increments are acknowledged and then lost."""
     apply = Counter.apply
 
     def forgetful(self: Any, method: str, arguments: Any, context: Any) -> Any:
@@ -106,8 +106,8 @@ def lost_increment(replace: Replace) -> None:
 
 
 def retried_in_a_new_session(replace: Replace) -> None:
-    """After a failed call, the client leaves its session, and sends the unanswered operations again
-    in the next one."""
+    """After a failed call, the client leaves its session, and sends the pending operations again in
+    the next one."""
     failed = LeaderCalls.failed
 
     def hasty(self: LeaderCalls, call: LeaderCall, *arguments: Any, **options: Any) -> None:
@@ -127,7 +127,7 @@ def snapshot_without_sessions(replace: Replace) -> None:
 
 
 def gap_is_an_outcome(replace: Replace) -> None:
-    """A client takes the answer `gap` for a result."""
+    """A client mistakes the response `gap` for a result."""
     answer = ClientSession.answer
 
     def final(self: ClientSession, batch: WriteBatch, replies: list[Reply]) -> Any:

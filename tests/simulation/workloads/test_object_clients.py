@@ -1,4 +1,4 @@
-"""Simulated clients of replicated objects get right answers, and planted bugs are found."""
+"""Simulated clients of replicated objects get correct results, and planted bugs are found."""
 
 from __future__ import annotations
 

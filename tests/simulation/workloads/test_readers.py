@@ -1,4 +1,4 @@
-"""Sessions that read at any citizen get right answers, and planted bugs are found."""
+"""Sessions that read at any citizen get correct results, and planted bugs are found."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def asks_for_nothing(replace: Replace) -> None:
 
 
 def remembers_the_last(replace: Replace) -> None:
-    """The position of the last answer counts, not the highest. Answers may arrive in another
+    """The position of the last response counts, not the highest. Responses may arrive in another
     order."""
     replace(Reader, "see", lambda self, position: setattr(self, "seen", position))
 

@@ -1,4 +1,4 @@
-"""Chosen events beside a simulated run that waits for a signal."""
+"""Chosen events alongside a simulated run that waits for a signal."""
 
 from __future__ import annotations
 

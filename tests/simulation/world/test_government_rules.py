@@ -1,4 +1,4 @@
-"""Changes that the core makes are recognized by name, and others are refused."""
+"""Changes that the core makes are recognized by name, and others are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each host of a test island has its own session, which outlives it as that of a process does."""
+"""Each host of a test island has its own session, which outlives it as a process's session does."""
 
 from __future__ import annotations
 

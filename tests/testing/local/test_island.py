@@ -230,7 +230,7 @@ def test_time_passes_though_something_is_always_due(island: testing.LocalIsland)
 
 
 async def _waiting_take(jobs: paxos_ray.Queue) -> asyncio.Task[Any]:
-    """A task that waits for an item, and whose request was answered."""
+    """A task that waits for an item, and whose request got a response."""
     waiting = asyncio.create_task(jobs.take_async())
     while not await jobs.waiters.remote():
         pass
@@ -260,7 +260,7 @@ def test_a_waiting_request_is_withdrawn_before_the_next_call(island: testing.Loc
 
 @contextmanager
 def _client_stands_still() -> Iterator[None]:
-    """Meanwhile calls are neither sent nor answered, as on a busy machine."""
+    """Meanwhile calls are neither sent nor completed, as on a busy machine."""
     stopped, resume = threading.Event(), threading.Event()
     shared_loop().call_soon_threadsafe(lambda: (stopped.set(), resume.wait(LIMIT_S)))
     assert stopped.wait(LIMIT_S)

@@ -1,4 +1,4 @@
-"""A changed `keep_runs_s` applies to the runs that have ended before."""
+"""A changed `keep_runs_s` applies to runs that have already finished."""
 
 from __future__ import annotations
 

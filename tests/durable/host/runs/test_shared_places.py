@@ -1,4 +1,4 @@
-"""Children that begin in their parent's place under `max_runs`, and the alarm about the others."""
+"""Children that start in their parent's place under `max_runs`, and the alarm about the others."""
 
 import pickle
 import time
@@ -91,7 +91,7 @@ def states(jobs):
 
 @pytest.fixture
 def alarms(island, monkeypatch):
-    """Returns the alarms as they will be after so many seconds."""
+    """Returns the alarms as they will be after this many seconds."""
 
     def alarms(after_s=31):
         summary = island._server.query("jobs", "actors.summary")

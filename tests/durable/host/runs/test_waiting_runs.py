@@ -1,4 +1,4 @@
-"""Runs that wait: for a host that has their code, or for room on the island."""
+"""Runs that wait: for a host that has their code, or for space on the island."""
 
 from __future__ import annotations
 

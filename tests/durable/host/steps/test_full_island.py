@@ -32,7 +32,7 @@ WORK = """
 
 @pytest.fixture
 def waits(monkeypatch):
-    """An event that is set when a write was refused, or output was kept."""
+    """An event that is set when a write was rejected, or output was kept."""
     event = threading.Event()
     postpone = WaitingWrites._postpone
     flush = WaitingOutput.flush
@@ -201,7 +201,7 @@ def test_a_task_s_write_waits_while_the_task_waits_for_it(island, waits):
 
 @pytest.fixture
 def scripted():
-    """Writes to one target, whose answers the test gives."""
+    """Writes to one target, whose responses come from the test."""
     state = SimpleNamespace(is_full=False, sent=[], flow_control=FlowControl())
     writes = WaitingWrites(lambda: state.is_full, is_over=bool)
 

@@ -1,4 +1,4 @@
-"""An attempt that has begun is followed to its end, and cleanups and retries wait for it."""
+"""An attempt that has started is followed to its end, and cleanups and retries wait for it."""
 
 from __future__ import annotations
 

@@ -172,7 +172,7 @@ def test_a_chain_of_calls_that_needs_too_many_threads_fails(island, monkeypatch)
 
 
 def neighbours(number):
-    """So many keys of one slot."""
+    """This many keys in one slot."""
     slot = slot_of(encode_key(0))
     return list(islice((key for key in count() if slot_of(encode_key(key)) == slot), number))
 

@@ -1,4 +1,4 @@
-"""A burst of one tenant's turns lets those of other tenants pass."""
+"""A burst of one tenant's turns lets other tenants' turns pass."""
 
 from types import SimpleNamespace
 

@@ -228,7 +228,7 @@ def test_drains_are_no_deaths(local, job, end):
 
 
 def test_an_outcome_is_reported_although_the_deadline_has_passed(local, job):
-    """The function returns while its process waits for an answer of the island."""
+    """The function returns while its process waits for a response from the island."""
     run = job.perform.start(save_nothing)
     until(lambda: starts(local))
     local.drain_detached_steps(1_000)

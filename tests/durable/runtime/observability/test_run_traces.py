@@ -73,7 +73,7 @@ def fail_in_group() -> None:
 
 
 class Picky(Sampler):
-    """Drops the spans whose names begin with `prefix`, or raises for them."""
+    """Drops the spans whose names start with `prefix`, or raises for them."""
 
     def __init__(self, prefix: str, raises: bool = False) -> None:
         self.prefix = prefix

@@ -52,7 +52,7 @@ RANDOM = {
 
 @pytest.fixture
 def release(island, program):
-    """Deploy a migration beside a pinned run, and return the actor and the run."""
+    """Deploy a migration alongside a pinned run, and return the actor and the run."""
 
     def release(migration):
         old = program(SOURCE.format(release=1, migration="pass"))

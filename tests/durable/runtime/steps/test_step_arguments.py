@@ -1,4 +1,4 @@
-"""All attempts at a step begin with the same arguments."""
+"""All attempts of a step start with the same arguments."""
 
 from __future__ import annotations
 

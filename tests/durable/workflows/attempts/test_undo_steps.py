@@ -1,5 +1,5 @@
 """A step that is marked as an undo waits for the run's earlier attempts. One that is not marked
-begins at once, and the host warns of an attempt that completes afterwards."""
+starts immediately, and the host warns of an attempt that completes afterwards."""
 
 from __future__ import annotations
 
@@ -345,7 +345,7 @@ def noted_callees(island):
 @pytest.fixture
 def leave_detached_child(island, start):
     """Start a saga, and let it give up a detached step that waits for a child. Returns both runs
-    when the step's process has ended."""
+    when the step's process has exited."""
 
     def leave(way, options="undo=True", then="raise", is_killed_first=False):
         hotels = island.actors("hotels", Hotel)

@@ -1,4 +1,4 @@
-"""Refusals, cycles and shared runs, when the caller of `Run.ask` is a step."""
+"""Rejections, cycles and shared runs, when the caller of `Run.ask` is a step."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ def limit(group, max_runs=None, is_declared=False, **limits):
 
 
 def ask_for(run, permit, name="gpu", step="step", begun=(), ended=(), orders=(), **flags):
-    """Commit a `PermitRow`, and return the refusals."""
+    """Commit a `PermitRow`, and return the rejections."""
     row = tuple(PermitRow(slot_of(run.key), *run.name, step, name, permit, **flags))
     permits = [row], list(begun), list(ended)
     return run.group.commit(run.key, [run.row(WAITING, orders=orders)], permits=permits)
