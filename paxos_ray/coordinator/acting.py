@@ -18,7 +18,7 @@ from paxos_ray.coordinator.relay import Relay
 from paxos_ray.coordinator.survey import progress_of, survey
 from paxos_ray.retry import spawn
 from paxos_ray.wire import requests
-from paxos_ray.wire.events import Rows, from_rows, to_rows
+from paxos_ray.wire.events import LOST_COORDINATOR, Rows, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Progress, RayAddress, confirmed_progress
 
 _ALARM = (
@@ -89,7 +89,7 @@ class ActingCoordinator:
     async def _survey(self, digest: bool, limit_s: float) -> IslandReport:
         await self._router.events.share()
         report = await survey(self._router, self._relay.membership, self._hosts, digest, limit_s)
-        alarms = {"the lost coordinator": _ALARM}
+        alarms = {LOST_COORDINATOR: _ALARM}
         report = replace(report, progress=await self._progress(), program_alarms=alarms)
         return replace(report, progress=confirmed_progress(report))
 

@@ -13,15 +13,21 @@ from typing import Literal
 
 from paxos_ray.core.government import Government
 from paxos_ray.durable.status import (
-    Alarm,
     alarms_of,
     describe_lost_environment,
-    failed_runs_alarm,
     stalls_of,
     status_of,
 )
 from paxos_ray.machines.values.reprs import byte_size
-from paxos_ray.wire.events import counted, sentence
+from paxos_ray.wire.events import (
+    LOST_COORDINATOR,
+    VARIABLE_CONFLICT,
+    Alarm,
+    AlarmKind,
+    counted,
+    sentence,
+    start_alarm_name,
+)
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.labels import MARKET, selects
 from paxos_ray.wire.reports import CitizenReport, IslandReport, SlowCitizen
@@ -49,7 +55,9 @@ plus `DISK_MARGIN` of the disk.
 
 DISK_MARGIN = 0.05
 
-_DISTANT_COORDINATOR = "the distant coordinator"
+_HARMLESS: frozenset[AlarmKind] = frozenset(
+    {"run_failed", "file_unusable", "coordinator_distant", "replica_distant"}
+)
 _MAX_NAMED = 3  # the most citizens named in one reason
 
 
@@ -104,9 +112,9 @@ def _why_degraded(
             return f"The replica {silent[0]} does not answer, but the others go on."
         names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")
         return f"{len(silent)} replicas do not answer ({names}), but the others go on."
-    if alarms := list(degrading_alarms_in(island, report).values()):
+    if alarms := degrading_alarms_in(island, report):
         more = f" There are {len(alarms)} alarms." if len(alarms) > 1 else ""
-        return sentence(alarms[0].partition(". ")[0]) + more
+        return sentence(alarms[0].text.partition(". ")[0]) + more
     if report.lost_values:
         return f"It has lost {counted(report.lost_values, 'large value')}."
     if len(ready) < wanted:
@@ -120,7 +128,7 @@ def _why_degraded(
     return None
 
 
-def degrading_alarms_in(island: str, report: IslandReport) -> dict[str, str]:
+def degrading_alarms_in(island: str, report: IslandReport) -> list[Alarm]:
     """Return the alarms from `alarms_in` that count against the island's health.
 
     Alarms about failed runs are excluded. A failed run blocks nothing, and a busy service always
@@ -128,15 +136,11 @@ def degrading_alarms_in(island: str, report: IslandReport) -> dict[str, str]:
     citizen or coordinator, which may be intentional, and an unusable file, whose citizen is
     replaced.
     """
-    harmless = set(map(failed_runs_alarm, report.groups))
-    harmless |= set(map(_file_alarm, report.unusable_files))
-    harmless.add(_DISTANT_COORDINATOR)
-    harmless |= {_distance_alarm(citizen.id) for citizen in report.citizen_reports}
-    return {name: line for name, line in alarms_in(island, report).items() if name not in harmless}
+    return [alarm for alarm in alarms_in(island, report) if alarm.kind not in _HARMLESS]
 
 
-def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
-    """Return each alarm's message, keyed by alarm name."""
+def alarms_in(island: str, report: IslandReport) -> list[Alarm]:
+    """Return the current alarms, one for each name."""
     government, limits = report.progress.government, report.progress.settings.limits
     order = () if government is None else (*government.parliament, *government.constituents)
     reports = {citizen.id: citizen for citizen in report.citizen_reports}
@@ -158,7 +162,7 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
         *_scrub_alarms(citizens),
         *_hold_alarms(island, report),
         *_release_alarms(island, report),
-        *report.program_alarms.items(),
+        *_program_alarms(report),
         *_spot_alarms(report),
         *_group_stall_alarms(report),
         *_blocked_step_alarms(report),
@@ -167,15 +171,13 @@ def alarms_in(island: str, report: IslandReport) -> dict[str, str]:
             for name, store in report.stores.items()
             for each in alarms_of(island, name, store, limits.alarm, name in may_lack_hosts)
         ),
-        *(
-            (f"the lost environment of the actors {name!r}", describe_lost_environment(name, lost))
-            for name, lost in report.lost_environments.items()
-            if lost
-        ),
+        *_environment_alarms(report),
     )
+    distinct = {alarm.name: alarm for alarm in alarms}.values()
     if report.is_embedded and (directory := report.progress.settings.storage):
-        return {name: _with_address(line, os.path.dirname(directory)) for name, line in alarms}
-    return dict(alarms)
+        folder = os.path.dirname(directory)
+        return [alarm._replace(text=_with_address(alarm.text, folder)) for alarm in distinct]
+    return list(distinct)
 
 
 def _with_address(line: str, folder: str) -> str:
@@ -186,6 +188,27 @@ def _with_address(line: str, folder: str) -> str:
         return f"`{options} --address {shlex.quote(folder)}{separator}{rest}`"
 
     return re.sub("`(paxos-ray [^`]+)`", complete, line)
+
+
+def _program_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """Yield the alarms that an embedded island or an acting deputy has raised itself."""
+    for name, line in report.program_alarms.items():
+        kind: AlarmKind = "other"
+        if name == LOST_COORDINATOR:
+            kind = "coordinator_lost"
+        elif name.startswith(VARIABLE_CONFLICT):
+            kind = "variable_conflict"
+        elif name in map(start_alarm_name, report.groups):
+            kind = "group_not_started"
+        yield Alarm(kind, name, line)
+
+
+def _environment_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """Yield an alarm for each group that has lost its deploying job's environment."""
+    for name, lost in report.lost_environments.items():
+        if lost:
+            line = describe_lost_environment(name, lost)
+            yield Alarm("environment_lost", f"the lost environment of the actors {name!r}", line)
 
 
 def _foreign_file_alarms(report: IslandReport) -> Iterator[Alarm]:
@@ -199,7 +222,9 @@ def _foreign_file_alarms(report: IslandReport) -> Iterator[Alarm]:
                 "want out of the directory, or the next launch fails. If that is this island, shut "
                 "it down first"
             )
-            yield f"the files of another island on the node at {node.address}", line
+            yield Alarm(
+                "foreign_files", f"the files of another island on the node at {node.address}", line
+            )
 
 
 def _install_alarms(report: IslandReport) -> Iterator[Alarm]:
@@ -216,7 +241,7 @@ def _install_alarms(report: IslandReport) -> Iterator[Alarm]:
                 f"{citizen.install_error}. It is replaced if this continues. Check the disk and "
                 f"the memory of the node at {citizen.address}"
             )
-            yield f"the missing state of {citizen.id}", line
+            yield Alarm("install_failed", f"the missing state of {citizen.id}", line)
 
 
 def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
@@ -228,7 +253,7 @@ def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
                 f"{citizen.stuck_s:,.0f} s on {citizen.id}, at log position {citizen.applied}: "
                 "calls wait for it. The citizen's log has its stack"
             )
-            yield f"a method that does not return on {citizen.id}", line
+            yield Alarm("method_stuck", f"a method that does not return on {citizen.id}", line)
 
 
 def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
@@ -241,7 +266,7 @@ def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
             f"the voters: {report.distance}. All writes pass through it. Check that node's "
             "network, or drain the node"
         )
-        yield _DISTANT_COORDINATOR, line
+        yield Alarm("coordinator_distant", "the distant coordinator", line)
     for fields in report.slow_citizens:
         slow = from_fields(SlowCitizen, fields)
         effect = "Writes do not wait for it, unless another replica fails"
@@ -251,22 +276,17 @@ def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
             f"the replica {slow.id} on the node at {addresses.get(slow.node, slow.node)} is slow: "
             f"{slow.why}. {effect}. Relieve or repair that node, or drain it"
         )
-        yield _distance_alarm(slow.id) if slow.is_distant else f"the slow replica {slow.id}", line
-
-
-def _distance_alarm(id: str) -> str:
-    return f"the distant replica {id}"
+        if slow.is_distant:
+            yield Alarm("replica_distant", f"the distant replica {slow.id}", line)
+        else:
+            yield Alarm("replica_slow", f"the slow replica {slow.id}", line)
 
 
 def _file_alarms(report: IslandReport) -> Iterator[Alarm]:
     """Yield an alarm for each citizen that recently exited because of its files."""
     for id, cause in report.unusable_files.items():
         line = f"the replica {id} could not start again from {cause}. Check the disk of that node"
-        yield _file_alarm(id), line
-
-
-def _file_alarm(id: str) -> str:
-    return f"an unusable file of {id}"
+        yield Alarm("file_unusable", f"an unusable file of {id}", line)
 
 
 def _divergence_alarms(report: IslandReport) -> Iterator[Alarm]:
@@ -282,7 +302,7 @@ def _divergence_alarms(report: IslandReport) -> Iterator[Alarm]:
                 f"others at {position}, and acknowledged calls can be lost. Check the disk and the "
                 "memory of its node"
             )
-            yield f"a damaged copy of {name!r}", line
+            yield Alarm("replica_damaged", f"a damaged copy of {name!r}", line)
             continue
         method = f"a method of {name!r}" if name else "the answer or timer of a method"
         line = (
@@ -290,7 +310,7 @@ def _divergence_alarms(report: IslandReport) -> Iterator[Alarm]:
             "data can be lost. Find it with paxos_ray.testing.twice, correct it, and upgrade the "
             "object"
         )
-        yield f"replicas that disagree on {method}", line
+        yield Alarm("replicas_diverged", f"replicas that disagree on {method}", line)
 
 
 def _archive_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
@@ -299,10 +319,14 @@ def _archive_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
         problem, lag_s = citizen.archive_problem, citizen.archive_lag_s
         if lag_s is not None:
             if problem is not None:
-                yield "writing the archive", f"the archive cannot be written: {problem}"
+                yield Alarm(
+                    "archive_failed",
+                    "writing the archive",
+                    f"the archive cannot be written: {problem}",
+                )
             if lag_s > MAX_ARCHIVE_LAG_S:
                 line = f"the archive is {lag_s:,.0f} s behind: it lacks the latest writes"
-                yield "the lag of the archive", line
+                yield Alarm("archive_behind", "the lag of the archive", line)
             return
 
 
@@ -315,7 +339,7 @@ def _scrub_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
                 f"{citizen.scrub_pending_s:,.0f} s: "
                 f"{citizen.scrub_problem or 'its scrub is still running'}"
             )
-            yield f"the overdue scrub of {citizen.id}", line
+            yield Alarm("scrub_overdue", f"the overdue scrub of {citizen.id}", line)
 
 
 def _group_stall_alarms(report: IslandReport) -> Iterator[Alarm]:
@@ -332,7 +356,7 @@ def _blocked_step_alarms(report: IslandReport) -> Iterator[Alarm]:
             "the island's own citizens or hosts reserve a part of that on each node that has it. "
             "Ask for less, add a node, or lower their num_cpus or ray_options"
         )
-        yield f"a step of the actors {name!r} that the island blocks", line
+        yield Alarm("step_blocked", f"a step of the actors {name!r} that the island blocks", line)
 
 
 def _spot_alarms(report: IslandReport) -> Iterator[Alarm]:
@@ -349,7 +373,7 @@ def _spot_alarms(report: IslandReport) -> Iterator[Alarm]:
             f"{on_spot} of the {voters} voters are on spot nodes, which can all end at once. "
             "Writes would then stop, and data can be lost. Add on-demand nodes: voters move there"
         )
-        yield "the majority on spot nodes", line
+        yield Alarm("spot_majority", "the majority on spot nodes", line)
 
 
 def _hold_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
@@ -359,13 +383,13 @@ def _hold_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
             "the island is held since its restore: no host runs, no timer fires, and no message is "
             f"delivered. `paxos-ray release {shlex.quote(island)}` starts them"
         )
-        yield "the hold of the island", line
+        yield Alarm("island_held", "the hold of the island", line)
 
 
 def _release_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
     """Yield alarms for a node with too old a release, and for a mix that no renewal is ending."""
     if report.old_package:
-        yield "the old package on a node", report.old_package
+        yield Alarm("release_too_old", "the old package on a node", report.old_package)
     nodes: dict[str, set[str]] = {}
     for citizen in report.citizen_reports:
         if citizen.release:
@@ -376,7 +400,7 @@ def _release_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
             f"the replicas run different releases of paxos_ray: {'; '.join(places)}. Install the "
             f"same release on every node, and run `paxos-ray renew {shlex.quote(island)}`"
         )
-        yield "the different releases", line
+        yield Alarm("mixed_releases", "the different releases", line)
 
 
 def _quota_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
@@ -388,10 +412,10 @@ def _quota_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
     advice = f"Delete data, or raise the quota with `paxos-ray quota {shlex.quote(island)} SIZE`"
     if size.full:
         line = f"the island is full: its state has reached {quota}, so growth is refused"
-        yield "the full island", f"{line}. {advice}"
+        yield Alarm("island_full", "the full island", f"{line}. {advice}")
     elif size.state_bytes is not None and size.state_bytes >= QUOTA_ALARM * size.quota_bytes:
         line = f"the state has {byte_size(size.state_bytes)}, and growth is refused at {quota}"
-        yield "the nearly full island", f"{line}. {advice}"
+        yield Alarm("island_nearly_full", "the nearly full island", f"{line}. {advice}")
 
 
 def _disk_alarms(citizens: Sequence[CitizenReport], is_embedded: bool) -> Iterator[Alarm]:
@@ -409,7 +433,7 @@ def _disk_alarms(citizens: Sequence[CitizenReport], is_embedded: bool) -> Iterat
                 "Enlarge it, or free some space. If you delete data, the files reuse its room, "
                 "but do not shrink"
             )
-            yield disk, line
+            yield Alarm("disk_low", disk, line)
 
 
 def _node_memory_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:
@@ -431,7 +455,7 @@ def _node_memory_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:
                 f"{byte_size(used)}, and only {byte_size(citizen.free_memory_bytes)} are left. "
                 f"{advice}"
             )
-            yield f"the memory of the node at {citizen.address}", line
+            yield Alarm("memory_low", f"the memory of the node at {citizen.address}", line)
 
 
 def _memory_alarms(citizens: Sequence[CitizenReport], report: IslandReport) -> Iterator[Alarm]:
@@ -443,7 +467,5 @@ def _memory_alarms(citizens: Sequence[CitizenReport], report: IslandReport) -> I
         usage.append((f"the queue of {citizen.id}", citizen.queue_weight, limits.queue_bytes))
     for subject, weight, limit in usage:
         if weight >= limits.alarm * limit:
-            yield (
-                f"the memory for {subject}",
-                f"{subject}: {weight:,} bytes; the limit is {limit:,}",
-            )
+            line = f"{subject}: {weight:,} bytes; the limit is {limit:,}"
+            yield Alarm("buffer_filling", f"the memory for {subject}", line)

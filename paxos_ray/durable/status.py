@@ -42,9 +42,7 @@ from paxos_ray.machines.actors.schema.step_rows import (
 from paxos_ray.machines.standard.backlog import MAX_WAITING_BYTES, BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception
-
-Alarm = tuple[str, str]
-"""An alarm's name, which is stable while the alarm is active, and its text."""
+from paxos_ray.wire.events import Alarm, AlarmKind
 
 
 @gains_fields
@@ -283,7 +281,7 @@ def stalls_of(group: ActorsStatus, silent_hosts: Mapping[str, float]) -> Iterato
             f"{silent_hosts[host.id]:,.0f} s, so its actors wait. Its process {host.pid} lives: a "
             "method may hold Python's global interpreter lock. If it hangs, kill that process"
         )
-        yield f"a silent host of the actors {group.name!r}", line
+        yield Alarm("host_unresponsive", f"a silent host of the actors {group.name!r}", line)
     yield from stall_alarms(group.name, (host.activity for host in group.hosts if host.activity))
 
 
@@ -318,7 +316,7 @@ def alarms_of(
             f"{dead:,} {noun} to {whose} {verb} dead: see why with "
             f"`paxos-ray {shlex.join(words)}`, then revive or drop each"
         )
-        yield f"dead messages to {whose}", line
+        yield Alarm("dead_messages", f"dead messages to {whose}", line)
     if fill_of(summary) >= share:
         remedy = "add hosts, or raise max_waiting" if name else "correct the methods that fail"
         line = (
@@ -326,7 +324,7 @@ def alarms_of(
             f"At {summary['max_waiting']:,} or {MAX_WAITING_BYTES >> 20} MiB, sending raises "
             f"TooManyMessages: send fewer, drop dead ones, {remedy}"
         )
-        yield f"the number of messages to {whose}", line
+        yield Alarm("message_backlog", f"the number of messages to {whose}", line)
 
 
 def describe_lost_environment(name: str, lost: list[str]) -> str:
@@ -373,12 +371,8 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
             f"{latest}See it with "
             f"`{_show_command(island, name, key, run.id)}`, then {remedy}"
         )
-        yield _name_of_run_alarm(run.state, name), line
-
-
-def failed_runs_alarm(name: str) -> str:
-    """Return the name of the failed-runs alarm for the group `name`."""
-    return _name_of_run_alarm(FAILED, name)
+        kind: AlarmKind = "run_paused" if run.state == PAUSED else "run_failed"
+        yield Alarm(kind, f"{run.state} runs of the actors {name!r}", line)
 
 
 def describe_latest_failure(name: str, summary: Summary) -> str:
@@ -387,10 +381,6 @@ def describe_latest_failure(name: str, summary: Summary) -> str:
         if run.state == FAILED:
             return f"{run.id!r} of {name}[{decode_key(run.key)!r}].{run.method}: {_cause_of(run)}"
     return ""
-
-
-def _name_of_run_alarm(state: str, name: str) -> str:
-    return f"{state} runs of the actors {name!r}"
 
 
 def _cause_of(run: RunRecord) -> str:
@@ -422,7 +412,7 @@ def _blockage_alarms(island: str, whose: str, name: str, summary: Summary) -> It
         f"{'; '.join(families)}. If they wait for these children, no run can end. Start such a "
         f"child with options(in_parents_place=True). To go on now, raise the limit: `{command} N`"
     )
-    yield f"parents that fill max_runs of {whose}", line
+    yield Alarm("children_blocked", f"parents that fill max_runs of {whose}", line)
 
 
 def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
@@ -439,7 +429,7 @@ def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
         f"cluster has none. {oldest}Unless `ray status` shows that an autoscaler is adding such a "
         "node, add one, or cancel the run and correct the step's ray_options"
     )
-    yield f"steps of {whose} without a node", line
+    yield Alarm("step_without_node", f"steps of {whose} without a node", line)
 
 
 def _death_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
@@ -455,7 +445,7 @@ def _death_alarms(island: str, whose: str, name: str, summary: Summary) -> Itera
         f"{deaths.losses} processes in a row without a changed checkpoint. {others}See why with "
         f"`{_show_command(island, name, key, id)}`: a common cause is a lack of memory"
     )
-    yield f"steps of {whose} that keep dying", line
+    yield Alarm("step_dying", f"steps of {whose} that keep dying", line)
 
 
 def _show_command(island: str, name: str, key: ActorKey, id: str) -> str:
@@ -478,19 +468,21 @@ def _host_alarms(whose: str, name: str, summary: Summary, is_starting: bool) -> 
             f"a host of {whose} cannot start: {failed.error}.{kept} Correct the class, its "
             "variables or its ray_options, and deploy it again"
         )
-        yield f"a host of {whose} that cannot start", line
+        yield Alarm("host_start_failed", f"a host of {whose} that cannot start", line)
     if status.slots_without_host and not (is_starting or summary.get("held")):
         line = (
             f"{status.slots_without_host} of the {SLOTS} slots of {whose} have no host, so their "
             "calls and messages wait. If this lasts, check that the cluster has free resources for "
             "the hosts' ray_options"
         )
-        yield f"{whose} without a host", line
+        yield Alarm("slots_without_host", f"{whose} without a host", line)
     for number, text in enumerate(status.alarms, 1):
-        yield f"mistake {number} in the class of {whose}", f"in {whose}, {text}"
+        yield Alarm(
+            "class_problem", f"mistake {number} in the class of {whose}", f"in {whose}, {text}"
+        )
     for digest, error in summary["failed migrations"].items():
         line = (
             f"a migration of {whose} has failed: {error}. The actors concerned keep their states, "
             "but cannot be called: deploy a corrected function of the same name"
         )
-        yield f"the migration {digest[:8]} of {whose}", line
+        yield Alarm("migration_failed", f"the migration {digest[:8]} of {whose}", line)

@@ -22,6 +22,7 @@ from paxos_ray.durable.code.group_variables import describe_missing
 from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.machines.values.reprs import escaped
+from paxos_ray.wire.events import start_alarm_name
 
 log = logging.getLogger("paxos_ray")
 
@@ -225,11 +226,6 @@ class GroupStarts:
         if quiet_s < QUIET_S or is_reloader():
             return False
         return quiet_s >= MAX_IMPORT_S or not (self._deploying or _is_importing())
-
-
-def start_alarm_name(group: str) -> str:
-    """Return the alarm name for a group that is needed but cannot start."""
-    return f"the actors {group!r} without a host"
 
 
 def _is_importing() -> bool:

@@ -21,13 +21,12 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import Hosts
 from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.citizen_thread import CitizenThread
-from paxos_ray.embedding.group_starts import start_alarm_name
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.server import settle
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.wire.errors import PaxosError
-from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, to_rows
+from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, start_alarm_name, to_rows
 from paxos_ray.wire.reports import IslandReport, Node, Progress
 from paxos_ray.wire.requests import ReadEvents, ReadSamples, ReportActivity
 from paxos_ray.wire.version import __version__

@@ -236,7 +236,11 @@ class IslandStatus:
         underway: Which citizens are being added, being removed or catching up, and what each is
             waiting for.
         limits: The memory limits.
-        alarms: One line for each current problem. The possible alarms are listed below.
+        alarms: One line for each current problem. The possible alarms are listed below. The wording
+            may change.
+        alarm_kinds: The kind of each entry in `alarms`, in the same order, such as `run_failed`.
+            Kinds are stable, but later releases may add more. The manual's page on running an
+            island lists them.
         divergences: Differences between citizens' states found by recent audits, oldest first.
         autoscale: The policy that adjusts `population` to the read rate, or None.
         reads_per_s: The rate of reads that any citizen can serve. None without `autoscale`.
@@ -358,6 +362,7 @@ class IslandStatus:
     label_selector: dict[str, str] = field(default_factory=dict, hash=False)
     level: int | None = None
     keeps_level: bool = False
+    alarm_kinds: tuple[str, ...] = ()
 
     @property
     def leader(self) -> CitizenStatus | None:
@@ -425,6 +430,7 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
     archive = _archive(progress.settings.archive, citizens)
     backlog = report.stores.get(REGISTRY)
     health, health_reason = health_of(name, report)
+    alarms = alarms_in(name, report)
     return IslandStatus(
         name=name,
         republic=progress.republic,
@@ -436,7 +442,8 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         citizens=citizens,
         underway=progress.underway,
         limits=limits,
-        alarms=tuple(alarms_in(name, report).values()),
+        alarms=tuple(alarm.text for alarm in alarms),
+        alarm_kinds=tuple(alarm.kind for alarm in alarms),
         nodes=_nodes(report, citizens),
         divergences=report.divergences,
         autoscale=progress.target.autoscale,

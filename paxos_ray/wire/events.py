@@ -1,7 +1,8 @@
-"""An island's event history: a bounded list that every citizen has a copy of.
+"""What an island tells its operators: its event history and its current alarms.
 
-The list is kept outside the log, because it is needed most when nothing can be committed. Copies
-are merged by event ID. Only status reports and messages may depend on it.
+The history is a bounded list that every citizen has a copy of. It is kept outside the log, because
+it is needed most when nothing can be committed. Copies are merged by event ID. Only status reports
+and messages may depend on it.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
-from typing import Any, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire import legacy_texts
@@ -228,6 +229,81 @@ class EventList:
 
 
 _order = attrgetter("time", "id")
+
+
+AlarmKind = Literal[
+    "run_failed",
+    "run_paused",
+    "children_blocked",
+    "step_without_node",
+    "step_blocked",
+    "step_dying",
+    "work_stalled",
+    "long_turn",
+    "dead_messages",
+    "message_backlog",
+    "migration_failed",
+    "class_problem",
+    "host_start_failed",
+    "host_unresponsive",
+    "slots_without_host",
+    "environment_lost",
+    "group_not_started",
+    "variable_conflict",
+    "coordinator_lost",
+    "coordinator_distant",
+    "replica_distant",
+    "replica_slow",
+    "replica_damaged",
+    "replicas_diverged",
+    "method_stuck",
+    "install_failed",
+    "file_unusable",
+    "foreign_files",
+    "scrub_overdue",
+    "island_full",
+    "island_nearly_full",
+    "disk_low",
+    "memory_low",
+    "buffer_filling",
+    "archive_failed",
+    "archive_behind",
+    "spot_majority",
+    "island_held",
+    "mixed_releases",
+    "release_too_old",
+    "upgrade_needed",
+    "other",
+]
+"""Users' monitoring depends on these, so they never change. docs/operations.md explains each."""
+
+
+class Alarm(NamedTuple):
+    """A current problem.
+
+    Attributes:
+        kind: The type of problem.
+        name: Distinguishes alarms of the same kind. Events store it as their subject, and other
+            releases match it, so it must not be reworded.
+        text: What is wrong and what to do. The first sentence may become the health reason.
+    """
+
+    kind: AlarmKind
+    name: str
+    text: str
+
+
+# `IslandReport.program_alarms` identifies these three kinds only by name.
+
+LOST_COORDINATOR: Final = "the lost coordinator"
+
+VARIABLE_CONFLICT: Final = "the variables of the actors"
+"""The prefix of the name. The two groups follow."""
+
+
+def start_alarm_name(group: str) -> str:
+    """Return the alarm name for an embedded island's group that is needed but cannot start."""
+    return f"the actors {group!r} without a host"
 
 
 def counted(number: int, noun: str) -> str:

@@ -245,7 +245,7 @@ def test_an_alarm_names_parents_that_fill_the_bound_of_their_tenant(island, monk
     island.advance(0)
     monkeypatch.setattr(status, "STALL_S", -math.inf)
     summary = island._server.query("jobs", "actors.summary")
-    ((_, line),) = status.alarms_of("shop", "jobs", summary, 1)
+    ((_, _, line),) = status.alarms_of("shop", "jobs", summary, 1)
     assert ("the tenant 'acme'" if tenant else "runs without a tenant") in line
     assert "max_runs --each-tenant --at-once N`" in line
 

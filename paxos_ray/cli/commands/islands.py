@@ -309,7 +309,8 @@ def _with_needed_upgrade(island: paxos_ray.Island, current: IslandStatus) -> Isl
     try:
         Viewer(island).check_releases([each.id for each in current.citizens if each.alive])
     except paxos_ray.UpgradeNeeded as refusal:
-        current = replace(current, alarms=(str(refusal), *current.alarms))
+        kinds = "upgrade_needed", *current.alarm_kinds
+        current = replace(current, alarms=(str(refusal), *current.alarms), alarm_kinds=kinds)
         if current.health == "healthy":
             reason = "It needs an upgrade before programs of this release can use it."
             return replace(current, health="degraded", health_reason=reason)

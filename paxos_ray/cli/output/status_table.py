@@ -51,7 +51,9 @@ def status_json(status: IslandStatus) -> dict[str, Any]:
         "island": status.name,
         **fields_json(status, "health", "health_reason", "republic", "population"),
         "autoscale": status.autoscale and fields_json(status.autoscale),
-        **fields_json(status, "reads_per_s", "shaped", "underway", "alarms", "storage"),
+        **fields_json(
+            status, "reads_per_s", "shaped", "underway", "alarms", "alarm_kinds", "storage"
+        ),
         "label_selector": status.label_selector,
         "archive": archive and {**fields_json(archive), "url": redact_url(archive.url)},
         "divergences": [

@@ -63,7 +63,8 @@ class HealthEvents:
             self._failures.on_summaries(report.groups, self._clock())
 
     def _check_alarms(self, report: IslandReport) -> None:
-        now, alarms = self._clock(), degrading_alarms_in(self._island, report)
+        now = self._clock()
+        alarms = {alarm.name: alarm.text for alarm in degrading_alarms_in(self._island, report)}
         self._new_alarms = {
             name: self._new_alarms.get(name, now) for name in alarms if name not in self._alarms
         }

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict
 from math import ceil, inf
@@ -17,7 +17,7 @@ from typing import NamedTuple, get_args
 
 from ray.util.metrics import Gauge
 
-from paxos_ray.coordinator.health import Health, health_of
+from paxos_ray.coordinator.health import Health, alarms_in, health_of
 from paxos_ray.coordinator.maintenance.samples import QueueMeter
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.router import Router
@@ -27,6 +27,7 @@ from paxos_ray.machines.actors.schema.answers import group_summary
 from paxos_ray.machines.actors.schema.run_rows import STATES
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.wire import messages
+from paxos_ray.wire.events import AlarmKind
 from paxos_ray.wire.reports import Divergence, IslandReport
 
 VARIABLE = "PAXOS_RAY_METRICS"
@@ -53,6 +54,7 @@ class Metric(NamedTuple):
 
 METRICS = {
     "health": Metric((), "0 if the island is healthy, 1 if it is degraded, 2 if it is down"),
+    "alarms": Metric(("kind",), "the number of active alarms of each kind"),
     "shaped": Metric((), "1 if the island has its target size, and all its voters answer"),
     "citizens": Metric((), "citizens that answer"),
     "voters": Metric((), "citizens with a vote"),
@@ -247,6 +249,9 @@ def readings(
     reports = {citizen.id: citizen for citizen in report.citizen_reports}
     leader = None if government is None else reports.get(government.leader)
     yield "health", (), get_args(Health).index(health_of("", report)[0])
+    alarms = Counter(alarm.kind for alarm in alarms_in("", report))
+    for kind in get_args(AlarmKind):
+        yield "alarms", (kind,), alarms[kind]
     yield "shaped", (), float(report.progress.shaped)
     yield "citizens", (), len(reports)
     yield "citizens_slow", (), len(report.slow_citizens)

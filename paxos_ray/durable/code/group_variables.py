@@ -14,6 +14,8 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
+from paxos_ray.wire.events import VARIABLE_CONFLICT
+
 log = logging.getLogger("paxos_ray")
 
 
@@ -77,7 +79,7 @@ class GroupVariables:
         alarms = {}
         for group in groups:
             for other, names in self._overwritten(group).items():
-                alarms[f"the variables of the actors {group!r} and {other}"] = (
+                alarms[f"{VARIABLE_CONFLICT} {group!r} and {other}"] = (
                     f"the actors {group!r} and {other} need different values for "
                     f"{', '.join(names)}. They share a process, so both now get the values from "
                     f"the env file of {other}. Use a different variable name for each group, or "

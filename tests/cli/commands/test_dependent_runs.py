@@ -175,7 +175,7 @@ def command(program):
 
 def alarms(shop):
     summary = shop._server.query("orders", "actors.summary")
-    return [line for _, line in alarms_of("shop", "orders", summary, 1.0)]
+    return [alarm.text for alarm in alarms_of("shop", "orders", summary, 1.0)]
 
 
 def states(orders):

@@ -66,7 +66,7 @@ def summary(shop: Any) -> Any:
 
 
 def alarms(shop: Any) -> list[str]:
-    return [line for _, line in alarms_of("shop", "refunds", summary(shop), 0.5)]
+    return [alarm.text for alarm in alarms_of("shop", "refunds", summary(shop), 0.5)]
 
 
 def test_a_run_is_started_signalled_followed_shown_and_deleted(

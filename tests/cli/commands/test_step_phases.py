@@ -89,7 +89,7 @@ def note_shortage(shop, run, shortage):
 
 def alarms(shop):
     summary = Viewer(shop).read("jobs", "actors.summary")
-    return [line for _, line in alarms_of("shop", "jobs", summary, 0.5)]
+    return [alarm.text for alarm in alarms_of("shop", "jobs", summary, 0.5)]
 
 
 def row_of(run):

@@ -269,3 +269,14 @@ tests:
       - expr: count(ALERTS{alertname="RunsPaused", alertstate="firing"})
         eval_time: 2m
         exp_samples: [{ value: 1 }]
+
+  - name: AlarmActive skips the kinds that have their own rule
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_alarms{island="shop", kind="step_dying"}', values: 0 1x8 }
+      - { series: 'ray_paxos_ray_alarms{island="shop", kind="run_failed"}', values: 1x9 }
+      - { series: 'ray_paxos_ray_alarms{island="shop", kind="island_held"}', values: 0x9 }
+    promql_expr_test:
+      - expr: count by (kind) (ALERTS{alertname="AlarmActive", alertstate="firing"})
+        eval_time: 7m
+        exp_samples: [{ labels: '{kind="step_dying"}', value: 1 }]

@@ -105,7 +105,7 @@ def with_failures(count: int) -> IslandReport:
 
 
 def test_failed_runs_raise_an_alarm_and_leave_the_island_healthy() -> None:
-    assert list(alarms_in("shop", with_failures(1))) == ["failed runs of the actors 'carts'"]
+    assert [alarm.kind for alarm in alarms_in("shop", with_failures(1))] == ["run_failed"]
     assert health_of("shop", with_failures(1))[0] == "healthy"
     scene = Scene()
     assert scene.show(with_failures(1), 20) == ["healthy", "runs_failed"]
@@ -250,5 +250,5 @@ def test_the_memory_advice_accounts_for_what_is_stored_on_disk(
     state_file: int | None, advice: str
 ) -> None:
     given = report(memory_bytes=1000, free_memory_bytes=10, state_file_bytes=state_file)
-    (line,) = alarms_in("shop", given).values()
+    ((_, _, line),) = alarms_in("shop", given)
     assert advice in line

@@ -74,6 +74,6 @@ def test_no_false_alarm(monkeypatch, own_ms, deputy_ms, nodes):
 def test_alarm_leaves_the_island_healthy():
     progress = Progress("", Settings(), TargetSize(1, 1), True, None, (), (), 0)
     report = IslandReport(1, "head", progress, (), 0, 0, 0, (), (), distance="it takes 50 ms")
-    (line,) = alarms_in("shop", report).values()
+    ((_, _, line),) = alarms_in("shop", report)
     assert "on the node at head is far from the voters: it takes 50 ms" in line
     assert not degrading_alarms_in("shop", report)

@@ -34,7 +34,7 @@ ORDERS = """
 def test_the_alarm_names_the_modules_to_share(paxos_island, project):  # noqa: F811
     def alarm():
         alarms = alarms_of("shop", "orders", orders._ask(Store.summary), share=1)
-        return " ".join(message for _, message in alarms)
+        return " ".join(each.text for each in alarms)
 
     first = project.release({"shop/models.py": MODELS, "shop/orders.py": ORDERS})
     orders = paxos_island.actors("orders", first.Order, source=True)

@@ -24,7 +24,7 @@ def test_failures_are_ordered_by_when_they_happened(paxos_island):
 
     def check_latest(*keys):
         summary = orders._ask(Store.summary)
-        ((_, alarm),) = alarms_of("shop", "orders", summary, share=1)
+        ((_, _, alarm),) = alarms_of("shop", "orders", summary, share=1)
         assert alarm.startswith(f"the run {keys[0]!r}")
         assert describe_latest_failure("orders", summary).startswith(repr(keys[0]))
         assert tuple(run.id for run in Viewer(paxos_island).latest_failures("orders", 2)) == keys

@@ -97,7 +97,7 @@ def alarms(island, monkeypatch):
         summary = island._server.query("jobs", "actors.summary")
         now_s = island._server.now_ms / 1000 + after_s
         monkeypatch.setattr(status, "time", type("Clock", (), {"time": lambda: now_s}))
-        return [line for _, line in status.alarms_of("shop", "jobs", summary, 0.5)]
+        return [alarm.text for alarm in status.alarms_of("shop", "jobs", summary, 0.5)]
 
     return alarms
 

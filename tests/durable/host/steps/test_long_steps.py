@@ -52,8 +52,8 @@ def shop(island, monkeypatch):
 
 
 def alarm_of(shop):
-    alarms = dict(activity.stall_alarms("shop", shop.activity().values()))
-    return "".join(text for text in alarms.values() if "unusually long" in text)
+    alarms = activity.stall_alarms("shop", shop.activity().values())
+    return "".join(alarm.text for alarm in alarms if "unusually long" in alarm.text)
 
 
 def test_the_alarm_names_a_step_until_it_finishes(shop, monkeypatch):

@@ -110,7 +110,7 @@ def test_a_running_turn_is_seen_and_cancelled(island, jobs, method, monkeypatch)
     )
     assert not list(activity.stall_alarms("jobs", [host_of(jobs)]))
     monkeypatch.setattr(activity, "STALL_S", 0)
-    (_, alarm), *_ = activity.stall_alarms("jobs", [host_of(jobs)])
+    (_, _, alarm), *_ = activity.stall_alarms("jobs", [host_of(jobs)])
     assert f"{method} of jobs[1]" in alarm
     assert "test_long_turns.py:" in alarm
 

@@ -108,7 +108,11 @@ def job(local):
 
 def alarms(local):
     summary = Viewer(local).read("jobs", "actors.summary")
-    return [line for _, line in alarms_of("local", "jobs", summary, 0.5) if "in a row" in line]
+    return [
+        alarm.text
+        for alarm in alarms_of("local", "jobs", summary, 0.5)
+        if alarm.kind == "step_dying"
+    ]
 
 
 def kill(local, run):

@@ -167,7 +167,9 @@ def test_a_step_that_waits_for_its_own_limit_raises_an_alarm(
 
     def alarms():
         hosts = [activity.HostActivity.parse(host.activity())]
-        return [text for _, text in activity.stall_alarms("jobs", hosts) if "'gpu'" in text]
+        return [
+            alarm.text for alarm in activity.stall_alarms("jobs", hosts) if "'gpu'" in alarm.text
+        ]
 
     (alarm,) = until(alarms)
     assert f"await_child of the run {run.id!r} of 'a' has a place under the limit 'gpu'" in alarm

@@ -107,7 +107,7 @@ def version_of(run):
 
 
 def alarm_of(chats):
-    ((_, line),) = alarms_of("shop", "chats", chats._ask(Store.summary), share=1)
+    ((_, _, line),) = alarms_of("shop", "chats", chats._ask(Store.summary), share=1)
     return line
 
 
