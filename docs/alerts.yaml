@@ -8,19 +8,19 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }} is down, so writes wait. `paxos-ray status` says why."
+          summary: "Island {{ $labels.island }} is down, so writes are blocked. Run `paxos-ray status` to see why."
       - alert: IslandWithoutMajority
         expr: 2 * ray_paxos_ray_voters_missing >= ray_paxos_ray_voters
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }}: half of the voters or more do not answer, so writes wait."
+          summary: "Island {{ $labels.island }}: half or more of the voters are not responding, so writes are blocked."
       - alert: IslandNotWhole
         expr: ray_paxos_ray_shaped == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: a citizen cannot be replaced. `paxos-ray status` says why."
+          summary: "Island {{ $labels.island }}: a citizen cannot be replaced. Run `paxos-ray status` to see why."
       - alert: IslandWithoutCoordinator
         expr: max by (island) (max_over_time(ray_paxos_ray_citizens[1h])) unless max by (island) (ray_paxos_ray_citizens)
         for: 2m
@@ -33,31 +33,31 @@ groups:
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: clients ask for more than is done, and calls are refused."
+          summary: "Island {{ $labels.island }} is overloaded and is rejecting calls."
       - alert: CitizenBehind
         expr: ray_paxos_ray_lag_entries > 10000
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: citizen {{ $labels.citizen }} applies the log too slowly."
+          summary: "Island {{ $labels.island }}: citizen {{ $labels.citizen }} is falling behind in applying the log."
       - alert: DiskTooSlow
         expr: ray_paxos_ray_storage_lag_entries > 10000
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: the disk of citizen {{ $labels.citizen }} is too slow."
+          summary: "Island {{ $labels.island }}: citizen {{ $labels.citizen }}'s disk cannot keep up."
       - alert: ArchiveBehind
         expr: ray_paxos_ray_archive_lag_seconds > 10
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: its archive is {{ $value }} s behind, or cannot be written."
+          summary: "Island {{ $labels.island }}: the archive is {{ $value }} s behind or cannot be written."
       - alert: MethodDoesNotReturn
         expr: ray_paxos_ray_method_stuck_seconds > 30
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }}: a method has not returned for {{ $value }} s, and calls wait. `paxos-ray status` names it."
+          summary: "Island {{ $labels.island }}: a method has not returned for {{ $value }} s and is blocking other calls. Run `paxos-ray status` to identify it."
       - alert: ReplicasDisagree
         # The second part is for a divergence before the first scrape, which is no increase.
         expr: >-
@@ -66,37 +66,37 @@ groups:
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }}: a method is not deterministic, so acknowledged data can be lost. `paxos-ray status` names the object: correct its class, and upgrade it."
+          summary: "Island {{ $labels.island }}: a method is not deterministic, so acknowledged data may be lost. Run `paxos-ray status` to identify the object, then fix its class and upgrade it."
       - alert: ActorsWithoutHost
         expr: ray_paxos_ray_actor_slots_without_host > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }}: actors of {{ $labels.group }} have no host, so their calls wait. `paxos-ray status` says why."
+          summary: "Island {{ $labels.island }}: some actors in group {{ $labels.group }} have no host, so their calls are waiting. Run `paxos-ray status` to see why."
       - alert: ActorsStalled
         expr: ray_paxos_ray_actor_stalled > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: work of {{ $labels.group }} waits, and does not move. `paxos-ray status` says why."
+          summary: "Island {{ $labels.island }}: work in group {{ $labels.group }} is stalled. Run `paxos-ray status` to see why."
       - alert: HostsMissing
         expr: ray_paxos_ray_actor_hosts_missing > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: {{ $value }} hosts of {{ $labels.group }} do not start. See `paxos-ray status`, and check the cluster's free resources."
+          summary: "Island {{ $labels.island }}: {{ $value }} hosts of group {{ $labels.group }} have not started. Run `paxos-ray status`, and check the cluster's free resources."
       - alert: MigrationFailed
         expr: ray_paxos_ray_actor_migrations_failed > 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }}: a migration of {{ $labels.group }} has failed, so some actors cannot be called. `paxos-ray status` has the error: deploy a corrected function."
+          summary: "Island {{ $labels.island }}: a migration in group {{ $labels.group }} has failed, so some actors cannot be called. Run `paxos-ray status` to see the error, then deploy a fixed function."
       - alert: DeadMessages
         expr: ray_paxos_ray_messages_dead > 0
         for: 10s
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: {{ $value }} messages to {{ $labels.group }} are dead. `paxos-ray messages dead` has their errors: revive or drop them."
+          summary: "Island {{ $labels.island }}: {{ $value }} messages to {{ $labels.group }} are dead. Run `paxos-ray messages dead` to see their errors, then revive or drop them."
       - alert: RunsFailed
         # Failures in a minute. To tolerate some, raise the 0. The `max` joins the series of a
         # restarted coordinator to those of the former one.
@@ -104,31 +104,31 @@ groups:
         for: 10s
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: runs of {{ $labels.group }} fail, {{ $value | humanize }} in a minute. `paxos-ray runs ls --state failed` has their errors."
+          summary: "Island {{ $labels.island }}: runs in group {{ $labels.group }} are failing at {{ $value | humanize }} per minute. Run `paxos-ray runs ls --state failed` to see their errors."
       - alert: RunsPaused
         expr: ray_paxos_ray_runs{state="paused"} > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }}: {{ $value }} runs of {{ $labels.group }} are paused, and block their actors. `paxos-ray runs ls --state paused` says why: deploy code that fits, or cancel them by force."
+          summary: "Island {{ $labels.island }}: {{ $value }} runs in group {{ $labels.group }} are paused and are blocking their actors. Run `paxos-ray runs ls --state paused` to see why, then deploy compatible code or cancel them with --force."
       - alert: MessagesNearLimit
         expr: ray_paxos_ray_messages_fill_ratio >= 0.5
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: the messages to {{ $labels.group }} take half of their limit or more, at which sending fails."
+          summary: "Island {{ $labels.island }}: the backlog for {{ $labels.group }} has reached at least half of its limit. At the limit, sending fails."
       - alert: IslandFull
         expr: ray_paxos_ray_full > 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "Island {{ $labels.island }}: the state has reached its quota, so growth is refused. Delete data, or raise it with `paxos-ray quota`."
+          summary: "Island {{ $labels.island }} has reached its quota, so calls that add data are rejected. Delete data, or raise the quota with `paxos-ray quota`."
       - alert: StateNearQuota
         expr: ray_paxos_ray_state_bytes / (ray_paxos_ray_quota_bytes > 0) >= 0.8
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: the state has 80 % of its quota or more. `paxos-ray quota` lists the largest objects."
+          summary: "Island {{ $labels.island }} is using at least 80% of its quota. Run `paxos-ray quota` to list the largest objects."
       - alert: DiskNearlyFull
         # The second part spares a small island on a large disk that others have filled.
         expr: >-
@@ -137,13 +137,13 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: the disk of citizen {{ $labels.citizen }} is nearly full. Enlarge it, or free some space, before writes wait."
+          summary: "Island {{ $labels.island }}: citizen {{ $labels.citizen }}'s disk is nearly full. Expand it or free some space before writes are blocked."
       - alert: MemoryShort
         expr: ray_paxos_ray_free_memory_bytes < ray_paxos_ray_memory_bytes
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Island {{ $labels.island }}: the node of {{ $labels.citizen }} has less memory left than that citizen uses. `paxos-ray status` says what to do."
+          summary: "Island {{ $labels.island }}: citizen {{ $labels.citizen }}'s node has less free memory than the citizen uses. Run `paxos-ray status` for advice."
       - alert: AlarmActive
         # Covers the kinds of alarms that the rules above do not. operations.md lists them all.
         expr: >-

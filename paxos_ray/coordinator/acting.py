@@ -22,7 +22,7 @@ from paxos_ray.wire.events import LOST_COORDINATOR, Rows, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Progress, RayAddress, confirmed_progress
 
 _ALARM = (
-    "the coordinator does not respond, so its deputy serves clients and replaces lost hosts. "
+    "the coordinator is not responding, so its deputy is serving clients and replacing lost hosts. "
     "Replicas are neither added nor replaced until Ray restarts the coordinator, which takes about "
     "a minute after the loss of its node. Until then, the status shows the deputy as the "
     "coordinator"
@@ -46,7 +46,7 @@ class ActingCoordinator:
             requests.ReadEnvironment.handler(lambda _: tuple(self._hosts.environments.launcher)),
         )
         router.events.include_past()
-        text = "The coordinator does not respond, so its deputy now supervises the hosts."
+        text = "The coordinator is not responding, so its deputy now supervises the hosts."
         router.events.record("deputy", "warning", text, address=ray.util.get_node_ip_address())
         self._tasks = [
             spawn(relay.membership.nodes.run(router.changed.notify)),
@@ -83,7 +83,7 @@ class ActingCoordinator:
     async def _progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
         news = await self._router.changed.wait(news, limit_s)
         progress = progress_of(self._router, self._relay.membership, news)
-        underway = ("the coordinator does not answer", *progress.underway)
+        underway = ("the coordinator is not responding", *progress.underway)
         return replace(progress, shaped=False, underway=underway)
 
     async def _survey(self, digest: bool, limit_s: float) -> IslandReport:

@@ -65,22 +65,20 @@ def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
     """Return the island's health and a sentence that explains it."""
     government = report.progress.government
     if government is None:
-        return "down", "No leader is known, so writes wait."
+        return "down", "No leader is known, so writes are blocked."
     reports = {citizen.id: citizen for citizen in report.citizen_reports}
     if why := _why_down(report, government, reports):
         return "down", why
     if why := _why_degraded(island, report, government, reports):
         return "degraded", why
     if report.is_visited:
-        return "healthy", "No program is running it, so its runs and timers wait."
+        return "healthy", "No program is running the island, so its runs and timers are waiting."
     if report.is_embedded:
-        return "healthy", f"It is embedded in process {report.pid}, with one copy of its data."
+        return "healthy", f"It is embedded in process {report.pid}, with a single copy of its data."
     if len(government.citizens) == 1:
-        return "healthy", "Its only replica answers, but no other could take its place."
-    return (
-        "healthy",
-        f"All {len(government.acclimated)} replicas answer, and {government.leader} leads.",
-    )
+        return "healthy", "Its only replica is responding, but there is no other to fail over to."
+    count = len(government.acclimated)
+    return "healthy", f"All {count} replicas are responding, and {government.leader} is the leader."
 
 
 def _why_down(
@@ -89,17 +87,17 @@ def _why_down(
     voters, leader = government.parliament, reports.get(government.leader)
     missing = sum(id not in reports for id in voters)
     if 2 * missing >= len(voters) > 1:
-        silent = f"{missing} of the {len(voters)} voters do not answer"
-        return f"There is no majority: {silent}, so writes wait."
+        silent = f"{missing} of {len(voters)} voters are not responding"
+        return f"There is no majority: {silent}, so writes are blocked."
     if leader is None:
-        return f"The leader {government.leader} does not answer, so writes wait."
+        return f"The leader {government.leader} is not responding, so writes are blocked."
     if leader.stuck_s is not None:
         method = f"{leader.stuck_method} of {leader.stuck_object!r}"
-        return f"The method {method} does not return, so writes wait."
+        return f"Method {method} has not returned, so writes are blocked."
     if report.writes_held:
         return f"The disks are full: {report.writes_held}."
     if report.stalled_s >= MAX_STALL_S:
-        return f"Writes wait, and none has been committed for {report.stalled_s:,.0f} s."
+        return f"Writes are blocked: none has been committed for {report.stalled_s:,.0f} s."
     return None
 
 
@@ -109,22 +107,22 @@ def _why_degraded(
     ready, wanted = government.acclimated, report.progress.target.citizens
     if silent := [id for id in ready if id not in reports]:
         if len(silent) == 1:
-            return f"The replica {silent[0]} does not answer, but the others go on."
+            return f"Replica {silent[0]} is not responding, but the others are serving."
         names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")
-        return f"{len(silent)} replicas do not answer ({names}), but the others go on."
+        return f"{len(silent)} replicas are not responding ({names}), but the others are serving."
     if alarms := degrading_alarms_in(island, report):
         more = f" There are {len(alarms)} alarms." if len(alarms) > 1 else ""
         return sentence(alarms[0].text.partition(". ")[0]) + more
     if report.lost_values:
         return f"It has lost {counted(report.lost_values, 'large value')}."
     if len(ready) < wanted:
-        return f"It has {len(ready)} of the {wanted} replicas that it should have."
+        return f"Only {len(ready)} of {wanted} replicas are ready."
     if report.is_embedded:  # its hosts start on demand or raise an alarm
         return None
     for name, summary in report.groups.items():
         if (group := status_of(name, summary)).running_hosts < group.wanted_hosts:
             wanted_hosts = counted(group.wanted_hosts, "host")
-            return f"The actors {name!r} have {group.running_hosts} of their {wanted_hosts}."
+            return f"Group {name!r} is running on {group.running_hosts} of {wanted_hosts}."
     return None
 
 
@@ -216,11 +214,11 @@ def _foreign_file_alarms(report: IslandReport) -> Iterator[Alarm]:
     for node in report.nodes:
         if node.id in report.foreign_files:
             line = (
-                f"the node at {node.address} has files of another island with this name, such as "
-                f"{report.foreign_files[node.id]}. This island may have been created while that "
-                "node was away, without that data. Move the files of the island that you do not "
-                "want out of the directory, or the next launch fails. If that is this island, shut "
-                "it down first"
+                f"the node at {node.address} has files from another island with the same name, "
+                f"such as {report.foreign_files[node.id]}. This island may have been created "
+                "without that data while the node was offline. Move the unwanted island's files "
+                "out of the directory, or the next launch will fail. If this island is the "
+                "unwanted one, shut it down first"
             )
             yield Alarm(
                 "foreign_files", f"the files of another island on the node at {node.address}", line
@@ -237,9 +235,9 @@ def _install_alarms(report: IslandReport) -> Iterator[Alarm]:
     for citizen in report.citizen_reports:
         if citizen.install_failures and citizen.id in acclimated:
             line = (
-                f"the replica {citizen.id} has returned, but cannot install the state: "
-                f"{citizen.install_error}. It is replaced if this continues. Check the disk and "
-                f"the memory of the node at {citizen.address}"
+                f"replica {citizen.id} is back but cannot install the state: "
+                f"{citizen.install_error}. It will be replaced if this continues. Check the disk "
+                f"and memory of the node at {citizen.address}"
             )
             yield Alarm("install_failed", f"the missing state of {citizen.id}", line)
 
@@ -249,9 +247,9 @@ def _stuck_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
     for citizen in citizens:
         if citizen.stuck_s is not None:
             line = (
-                f"{citizen.stuck_method} of {citizen.stuck_object!r} has not returned for "
-                f"{citizen.stuck_s:,.0f} s on {citizen.id}, at log position {citizen.applied}: "
-                "calls wait for it. The citizen's log has its stack"
+                f"method {citizen.stuck_method} of {citizen.stuck_object!r} has not returned for "
+                f"{citizen.stuck_s:,.0f} s on {citizen.id}, at log position {citizen.applied}, and "
+                "is blocking other calls. See the citizen's log for its stack trace"
             )
             yield Alarm("method_stuck", f"a method that does not return on {citizen.id}", line)
 
@@ -269,12 +267,12 @@ def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
         yield Alarm("coordinator_distant", "the distant coordinator", line)
     for fields in report.slow_citizens:
         slow = from_fields(SlowCitizen, fields)
-        effect = "Writes do not wait for it, unless another replica fails"
+        effect = "Writes do not wait for it unless another replica fails"
         if government is not None and slow.id in government.majority:
-            effect = "Writes wait for it, until a faster voter can take its place"
+            effect = "Writes wait for it until a faster voter can take its place"
         line = (
-            f"the replica {slow.id} on the node at {addresses.get(slow.node, slow.node)} is slow: "
-            f"{slow.why}. {effect}. Relieve or repair that node, or drain it"
+            f"replica {slow.id} on the node at {addresses.get(slow.node, slow.node)} is slow: "
+            f"{slow.why}. {effect}. Reduce the load on that node, repair it, or drain it"
         )
         if slow.is_distant:
             yield Alarm("replica_distant", f"the distant replica {slow.id}", line)
@@ -285,7 +283,7 @@ def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
 def _file_alarms(report: IslandReport) -> Iterator[Alarm]:
     """Yield an alarm for each citizen that recently exited because of its files."""
     for id, cause in report.unusable_files.items():
-        line = f"the replica {id} could not start again from {cause}. Check the disk of that node"
+        line = f"replica {id} could not restart from {cause}. Check that node's disk"
         yield Alarm("file_unusable", f"an unusable file of {id}", line)
 
 
@@ -298,17 +296,16 @@ def _divergence_alarms(report: IslandReport) -> Iterator[Alarm]:
     for name, (position, _, citizens, _) in latest.items():
         if has_only_groups:  # citizens do not run durable actor methods
             line = (
-                f"the copy of {name!r} at {', '.join(citizens)} is damaged: it differed from the "
-                f"others at {position}, and acknowledged calls can be lost. Check the disk and the "
-                "memory of its node"
+                f"the copy of {name!r} on {', '.join(citizens)} is damaged: it differed from the "
+                f"other copies at {position}, so acknowledged calls may be lost. Check that node's "
+                "disk and memory"
             )
             yield Alarm("replica_damaged", f"a damaged copy of {name!r}", line)
             continue
         method = f"a method of {name!r}" if name else "the answer or timer of a method"
         line = (
-            f"{method} is not deterministic: replicas disagreed at {position}, and acknowledged "
-            "data can be lost. Find it with paxos_ray.testing.twice, correct it, and upgrade the "
-            "object"
+            f"{method} is not deterministic: replicas disagreed at {position}, so acknowledged "
+            "data may be lost. Find it with paxos_ray.testing.twice, fix it, and upgrade the object"
         )
         yield Alarm("replicas_diverged", f"replicas that disagree on {method}", line)
 
@@ -325,7 +322,7 @@ def _archive_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
                     f"the archive cannot be written: {problem}",
                 )
             if lag_s > MAX_ARCHIVE_LAG_S:
-                line = f"the archive is {lag_s:,.0f} s behind: it lacks the latest writes"
+                line = f"the archive is {lag_s:,.0f} s behind and is missing the latest writes"
                 yield Alarm("archive_behind", "the lag of the archive", line)
             return
 
@@ -352,9 +349,9 @@ def _blocked_step_alarms(report: IslandReport) -> Iterator[Alarm]:
     """Yield an alarm for each group with a detached step blocked only by this island."""
     for name in sorted(report.blocked_steps.keys() & report.groups.keys()):
         line = (
-            f"a detached step of the actors {name!r} waits for {report.blocked_steps[name]}, and "
-            "the island's own citizens or hosts reserve a part of that on each node that has it. "
-            "Ask for less, add a node, or lower their num_cpus or ray_options"
+            f"a detached step in group {name!r} is waiting for {report.blocked_steps[name]}, but "
+            "the island's own citizens or hosts reserve part of that on every node that could run "
+            "it. Request less, add a node, or lower their num_cpus or ray_options"
         )
         yield Alarm("step_blocked", f"a step of the actors {name!r} that the island blocks", line)
 
@@ -370,8 +367,9 @@ def _spot_alarms(report: IslandReport) -> Iterator[Alarm]:
     on_spot, voters = sum(home in spot for home in homes), len(government.parliament)
     if 2 * on_spot > voters:
         line = (
-            f"{on_spot} of the {voters} voters are on spot nodes, which can all end at once. "
-            "Writes would then stop, and data can be lost. Add on-demand nodes: voters move there"
+            f"{on_spot} of {voters} voters are on spot nodes, which can all be preempted at the "
+            "same time. That would block writes and could lose data. Add on-demand nodes, and the "
+            "voters will move there"
         )
         yield Alarm("spot_majority", "the majority on spot nodes", line)
 
@@ -380,8 +378,8 @@ def _hold_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
     """Yield an alarm while the island is held."""
     if report.is_held:
         line = (
-            "the island is held since its restore: no host runs, no timer fires, and no message is "
-            f"delivered. `paxos-ray release {shlex.quote(island)}` starts them"
+            "the island is held after a restore: hosts, timers and message delivery are stopped. "
+            f"Run `paxos-ray release {shlex.quote(island)}` to start them"
         )
         yield Alarm("island_held", "the hold of the island", line)
 
@@ -411,10 +409,16 @@ def _quota_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
     quota = f"its quota of {byte_size(size.quota_bytes)}"
     advice = f"Delete data, or raise the quota with `paxos-ray quota {shlex.quote(island)} SIZE`"
     if size.full:
-        line = f"the island is full: its state has reached {quota}, so growth is refused"
+        line = (
+            f"the island is full: its state has reached {quota}, so calls that add data are "
+            "rejected"
+        )
         yield Alarm("island_full", "the full island", f"{line}. {advice}")
     elif size.state_bytes is not None and size.state_bytes >= QUOTA_ALARM * size.quota_bytes:
-        line = f"the state has {byte_size(size.state_bytes)}, and growth is refused at {quota}"
+        line = (
+            f"the island is nearly full: its state uses {byte_size(size.state_bytes)} of {quota}. "
+            "Once it is full, calls that add data will be rejected"
+        )
         yield Alarm("island_nearly_full", "the nearly full island", f"{line}. {advice}")
 
 
@@ -428,10 +432,9 @@ def _disk_alarms(citizens: Sequence[CitizenReport], is_embedded: bool) -> Iterat
         if free < min(DISK_ALARM * total, files + DISK_MARGIN * total):
             disk = "the disk" if is_embedded else f"the disk of the node at {citizen.address}"
             line = (
-                f"{disk} is nearly full: only {byte_size(free)} "
-                f"of {byte_size(total)} are free, and the island's files take {byte_size(files)}. "
-                "Enlarge it, or free some space. If you delete data, the files reuse its room, "
-                "but do not shrink"
+                f"{disk} is nearly full: only {byte_size(free)} of {byte_size(total)} is free, and "
+                f"the island's files use {byte_size(files)}. Expand the disk or free some space. "
+                "Deleting data lets the files reuse that space but does not shrink them"
             )
             yield Alarm("disk_low", disk, line)
 
@@ -447,12 +450,12 @@ def _node_memory_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:
             advice = "Delete data or add memory, and limit the state with `paxos-ray quota`"
             if citizen.state_file_bytes is not None:
                 advice = (
-                    "Durable actors and runs lie on disk, so add memory, delete data of other "
-                    "objects, or lower Limits.cache_bytes"
+                    "Durable actors and runs are stored on disk, so deleting them will not help. "
+                    "Add memory, delete data from other objects, or lower Limits.cache_bytes"
                 )
             line = (
-                f"the node at {citizen.address} is short of memory: its citizens use "
-                f"{byte_size(used)}, and only {byte_size(citizen.free_memory_bytes)} are left. "
+                f"the node at {citizen.address} is low on memory: its citizens use "
+                f"{byte_size(used)}, and only {byte_size(citizen.free_memory_bytes)} is free. "
                 f"{advice}"
             )
             yield Alarm("memory_low", f"the memory of the node at {citizen.address}", line)
@@ -467,5 +470,5 @@ def _memory_alarms(citizens: Sequence[CitizenReport], report: IslandReport) -> I
         usage.append((f"the queue of {citizen.id}", citizen.queue_weight, limits.queue_bytes))
     for subject, weight, limit in usage:
         if weight >= limits.alarm * limit:
-            line = f"{subject}: {weight:,} bytes; the limit is {limit:,}"
+            line = f"memory use is high for {subject}: {weight:,} bytes, with a limit of {limit:,}"
             yield Alarm("buffer_filling", f"the memory for {subject}", line)

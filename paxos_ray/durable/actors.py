@@ -805,7 +805,7 @@ class Actors(Messages, Generic[T]):
         if failed and (is_rolled_back or failed.version == (version or summary["version"])):
             why = failed.error
             if failed.version != summary["version"] and not summary.get("is_refused"):
-                why += ("\n" if "\n" in why else ". ") + "The earlier code goes on"
+                why += ("\n" if "\n" in why else ". ") + "The previous version keeps running"
             raise InvalidClass(f"a host of {self.name!r} cannot start: {why}")
 
     def _ask_host(self, key: ActorKey, method: str, timeout_s: Duration | None, *args: str) -> bool:

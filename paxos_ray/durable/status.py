@@ -277,9 +277,10 @@ def stalls_of(group: ActorsStatus, silent_hosts: Mapping[str, float]) -> Iterato
     if silent := [host for host in group.hosts if host.id in silent_hosts]:
         host = silent[0]
         line = (
-            f"the host {host.id} of the actors {group.name!r} has not answered for "
-            f"{silent_hosts[host.id]:,.0f} s, so its actors wait. Its process {host.pid} lives: a "
-            "method may hold Python's global interpreter lock. If it hangs, kill that process"
+            f"host {host.id} of group {group.name!r} has not responded for "
+            f"{silent_hosts[host.id]:,.0f} s, so its actors are blocked. Its process {host.pid} is "
+            "still alive, so a method may be holding Python's global interpreter lock. If the "
+            "process is hung, kill it"
         )
         yield Alarm("host_unresponsive", f"a silent host of the actors {group.name!r}", line)
     yield from stall_alarms(group.name, (host.activity for host in group.hosts if host.activity))
@@ -301,6 +302,7 @@ def alarms_of(
     yet.
     """
     whose = f"the actors {name!r}" if name else "objects"
+    target = f"group {name!r}" if name else "objects"
     if (group := group_summary(name, summary)) is not None:
         yield from _host_alarms(whose, name, group, is_starting)
         yield from _run_alarms(island, name, group)
@@ -313,16 +315,17 @@ def alarms_of(
             words += ["--actors", name]
         noun, verb = ("message", "is") if dead == 1 else ("messages", "are")
         line = (
-            f"{dead:,} {noun} to {whose} {verb} dead: see why with "
-            f"`paxos-ray {shlex.join(words)}`, then revive or drop each"
+            f"{dead:,} {noun} to {target} {verb} dead. See why with "
+            f"`paxos-ray {shlex.join(words)}`, then revive or drop each one"
         )
         yield Alarm("dead_messages", f"dead messages to {whose}", line)
     if fill_of(summary) >= share:
-        remedy = "add hosts, or raise max_waiting" if name else "correct the methods that fail"
+        remedy = "add hosts, or raise max_waiting" if name else "or fix the failing methods"
         line = (
-            f"{whose} have {summary['waiting'] + dead:,} messages with {summary['bytes']:,} bytes. "
-            f"At {summary['max_waiting']:,} or {MAX_WAITING_BYTES >> 20} MiB, sending raises "
-            f"TooManyMessages: send fewer, drop dead ones, {remedy}"
+            f"the backlog for {target} has reached {summary['waiting'] + dead:,} messages "
+            f"({summary['bytes']:,} bytes). At {summary['max_waiting']:,} messages or "
+            f"{MAX_WAITING_BYTES >> 20} MiB, sending raises TooManyMessages. Send fewer messages, "
+            f"drop dead ones, {remedy}"
         )
         yield Alarm("message_backlog", f"the number of messages to {whose}", line)
 
@@ -330,10 +333,10 @@ def alarms_of(
 def describe_lost_environment(name: str, lost: list[str]) -> str:
     """Return the alarm and warning text for the group `name` after it lost environment parts."""
     return (
-        f"the actors {name!r} have lost the environment of the job that deployed them, with "
-        f"{', '.join(lost)}. New hosts get that of the job that launched the island: deploy the "
-        "class with adopt_environment=True from a job that has the right one, or run "
-        "`paxos-ray deploy` with --env or --env-file"
+        f"group {name!r} has lost the environment of the job that deployed it, including "
+        f"{', '.join(lost)}. New hosts use the environment of the job that launched the island. "
+        "Deploy the class with adopt_environment=True from a job that has the right environment, "
+        "or run `paxos-ray deploy` with --env or --env-file"
     )
 
 
@@ -341,7 +344,7 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
     for run in map(RunRecord._make, summary.get("stuck", ())):
         if run.state == PAUSED:
             state = "is paused"
-            remedy = "deploy code that fits, "
+            remedy = "deploy compatible code, "
             if summary.get("is_paused_pinned"):
                 remedy += "and use `runs move`, "
             elif modules := summary.get("unshared_models"):
@@ -367,9 +370,8 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
         rank = "the latest" if run.state == FAILED else "one"  # the order of pauses is not recorded
         latest = f"It is {rank} of {count:,} {run.state} runs. " if count > 1 else ""
         line = (
-            f"the run {run.id!r} of {name}[{key!r}].{run.method} {state}: {_cause_of(run)}. "
-            f"{latest}See it with "
-            f"`{_show_command(island, name, key, run.id)}`, then {remedy}"
+            f"run {run.id!r} of {name}[{key!r}].{run.method} {state}: {_cause_of(run)}. "
+            f"{latest}Inspect it with `{_show_command(island, name, key, run.id)}`, then {remedy}"
         )
         kind: AlarmKind = "run_paused" if run.state == PAUSED else "run_failed"
         yield Alarm(kind, f"{run.state} runs of the actors {name!r}", line)
@@ -395,22 +397,24 @@ def _blockage_alarms(island: str, whose: str, name: str, summary: Summary) -> It
     if time.time() - blockage.since_ms / 1000 < STALL_S:
         return
     families = [
-        f"{id!r} of {name}[{decode_key(key)!r}] has {child!r} of {name}[{decode_key(child_key)!r}]"
+        f"{id!r} of {name}[{decode_key(key)!r}] has child {child!r} of "
+        f"{name}[{decode_key(child_key)!r}]"
         for key, id, child_key, child in blockage.examples
     ]
     if others := blockage.parents - len(families):
-        families.append(f"and so on for {others:,} more")
+        families.append(f"and {others:,} more")
     words = ["paxos-ray", "actors", "limit", island, name, "max_runs"]
     bound = "max_runs"
     if (tenant := summary.get("blocked_tenant")) is not None:
         words.append("--each-tenant")
         owner = f"the tenant {tenant!r}" if tenant else "runs without a tenant"
-        bound = f"the bound for {owner} in max_runs"
+        bound = f"the max_runs cap for {owner}"
     command = shlex.join([*words, "--at-once"])
     line = (
-        f"parents fill {bound} of {whose}, and their children are queued behind them: "
-        f"{'; '.join(families)}. If they wait for these children, no run can end. Start such a "
-        f"child with options(in_parents_place=True). To go on now, raise the limit: `{command} N`"
+        f"parent runs in group {name!r} have used up {bound}, and their children are queued behind "
+        f"them: {'; '.join(families)}. If the parents are waiting for these children, no run can "
+        "finish. Start such children with options(in_parents_place=True). To unblock them now, "
+        f"raise the limit: `{command} N`"
     )
     yield Alarm("children_blocked", f"parents that fill max_runs of {whose}", line)
 
@@ -424,10 +428,10 @@ def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
     record = AttemptRecord._make(fields)
     oldest = f"It is the oldest of {count:,} steps without a node. " if count > 1 else ""
     line = (
-        f"the step {name_in(record.step)} of the run {attempt.id!r} of "
-        f"{name}[{decode_key(attempt.key)!r}] waits for a node with {record.resources}, and the "
-        f"cluster has none. {oldest}Unless `ray status` shows that an autoscaler is adding such a "
-        "node, add one, or cancel the run and correct the step's ray_options"
+        f"step {name_in(record.step)} of run {attempt.id!r} of {name}[{decode_key(attempt.key)!r}] "
+        f"is waiting for a node with {record.resources}, but the cluster has none. {oldest}Unless "
+        "`ray status` shows that an autoscaler is adding such a node, add one, or cancel the run "
+        "and fix the step's ray_options"
     )
     yield Alarm("step_without_node", f"steps of {whose} without a node", line)
 
@@ -441,9 +445,9 @@ def _death_alarms(island: str, whose: str, name: str, summary: Summary) -> Itera
     deaths = StepDeaths._make(fields)
     others = f"It is one of {count:,} steps that keep dying. " if count > 1 else ""
     line = (
-        f"the step {name_in(deaths.step)} of the run {id!r} of {name}[{key!r}] has lost "
-        f"{deaths.losses} processes in a row without a changed checkpoint. {others}See why with "
-        f"`{_show_command(island, name, key, id)}`: a common cause is a lack of memory"
+        f"step {name_in(deaths.step)} of run {id!r} of {name}[{key!r}] has lost {deaths.losses} "
+        f"processes in a row without changing its checkpoint. {others}See why with "
+        f"`{_show_command(island, name, key, id)}`. A common cause is running out of memory"
     )
     yield Alarm("step_dying", f"steps of {whose} that keep dying", line)
 
@@ -463,26 +467,28 @@ def _host_alarms(whose: str, name: str, summary: Summary, is_starting: bool) -> 
     failed = start_error_in(summary)
     if failed is not None:
         goes_on = failed.version != status.version and not summary.get("is_refused")
-        kept = " The earlier code goes on." if goes_on else ""
+        kept = " The previous version keeps running." if goes_on else ""
         line = (
-            f"a host of {whose} cannot start: {failed.error}.{kept} Correct the class, its "
+            f"a host of group {name!r} cannot start: {failed.error}.{kept} Fix the class, its "
             "variables or its ray_options, and deploy it again"
         )
         yield Alarm("host_start_failed", f"a host of {whose} that cannot start", line)
     if status.slots_without_host and not (is_starting or summary.get("held")):
         line = (
-            f"{status.slots_without_host} of the {SLOTS} slots of {whose} have no host, so their "
-            "calls and messages wait. If this lasts, check that the cluster has free resources for "
-            "the hosts' ray_options"
+            f"{status.slots_without_host} of {SLOTS} slots in group {name!r} have no host, so "
+            "their calls and messages are waiting. If this persists, check that the cluster has "
+            "enough free resources for the hosts' ray_options"
         )
         yield Alarm("slots_without_host", f"{whose} without a host", line)
     for number, text in enumerate(status.alarms, 1):
         yield Alarm(
-            "class_problem", f"mistake {number} in the class of {whose}", f"in {whose}, {text}"
+            "class_problem",
+            f"mistake {number} in the class of {whose}",
+            f"in group {name!r}, {text}",
         )
     for digest, error in summary["failed migrations"].items():
         line = (
-            f"a migration of {whose} has failed: {error}. The actors concerned keep their states, "
-            "but cannot be called: deploy a corrected function of the same name"
+            f"a migration in group {name!r} has failed: {error}. The affected actors keep their "
+            "state but cannot be called. Deploy a fixed function with the same name"
         )
         yield Alarm("migration_failed", f"the migration {digest[:8]} of {whose}", line)

@@ -100,7 +100,7 @@ class Maintenance:
             fields = {"title": "The disk is full.", "detail": sentence(why)}
             self.events.record("disk", "error", f"The disk is full: {why}.", **fields)
         elif self._why_writes_wait and not why:
-            self.events.record("disk", "info", "Writes no longer wait for disk space.")
+            self.events.record("disk", "info", "Writes are no longer blocked by a full disk.")
         self._why_writes_wait = why
 
     def sweep_values(self) -> Lacking | None:

@@ -215,7 +215,7 @@ class Reporter:
     def _describe_dormant(self, report: IslandReport) -> list[str]:
         hosts = self._hosts
         return [
-            f"the actors {name!r} have no hosts yet: these start when the program uses them"
+            f"group {name!r} has no hosts yet: they start when the program uses it"
             for name, group in report.groups.items()
             if not group.get("held") and (hosts is None or hosts.is_dormant(name))
             if start_alarm_name(name) not in report.program_alarms
@@ -225,7 +225,10 @@ class Reporter:
         persistence = self._citizen.persistence
         if persistence is None or not persistence.disk.full:
             return ""
-        return f"writes wait until there is more room for {self._citizen.state.settings.storage}"
+        return (
+            "writes are blocked until there is more space in "
+            f"{self._citizen.state.settings.storage}"
+        )
 
     def _with_hosts(self, report: IslandReport, limit_s: float) -> IslandReport:
         """Add host alarms to the report, plus the activity of hosts that respond in time."""
@@ -288,12 +291,12 @@ class Reporter:
 
 
 def _start_event(has_run_before: bool, was_orderly: bool, was_synced: bool) -> IslandEvent:
-    process = f"in process {os.getpid()}, with paxos_ray {__version__}"
+    process = f"in process {os.getpid()}, running paxos_ray {__version__}"
     if not has_run_before:
         return event_now("launched", "info", f"The island was embedded {process}.", id="launched")
-    text = f"The island was started again from its files, {process}."
+    text = f"The island restarted from its files {process}."
     if not was_synced:
         text += " They were not synced, so a power failure may have lost the last writes."
     if not was_orderly:
-        text += " Its previous process had not stopped it."
+        text += " Its previous process did not shut it down cleanly."
     return event_now("resumed", "info" if was_orderly else "warning", text, nothing_lost=was_synced)

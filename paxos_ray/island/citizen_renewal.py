@@ -53,7 +53,7 @@ def keep_current_level(control: Control, deadline: Deadline) -> None:
         raise Superseded(
             f"the feature level of island {client.island!r} rose to {risen} before it could be kept"
         )
-    text = f"Feature level {level} stays in use until it is raised on request."
+    text = f"Feature level {level} stays in use until you raise it."
     tell_coordinator(control, event_now("renewal", "info", text))
 
 

@@ -64,7 +64,7 @@ def report_outcome(control: Control, status: IslandStatus) -> None:
     processes = processes_of(status)
     if lines := differences(processes):
         text = (
-            f"The renewal has left different releases: {'; '.join(lines)}. Install the same "
+            f"The renewal finished with mixed releases: {'; '.join(lines)}. Install the same "
             "release on every node, and renew the island again."
         )
         log.warning("island %s: %s", status.name, text)

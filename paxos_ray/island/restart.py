@@ -202,7 +202,7 @@ def started(
 
 def _record_restart(members: Sequence[Member], plan: RestartPlan) -> None:
     """Record a restart event on citizens that have started from their files."""
-    text = f"The island was started again from the files of {counted(len(members), 'replica')}."
+    text = f"The island restarted from the files of {counted(len(members), 'replica')}."
     options, is_safe = latest_options(plan), False
     if options is None or not options[0].storage_sync:
         text += " They were not synced, so a power failure may have lost the last writes."

@@ -312,10 +312,8 @@ def counted(number: int, noun: str) -> str:
 
 
 def sentence(clause: str) -> str:
-    """End a clause with a period, and capitalize it if it starts with an article."""
-    if clause.startswith(("a ", "the ")):  # not an ID or a name
-        clause = clause[0].upper() + clause[1:]
-    return clause.removesuffix(".") + "."
+    """Capitalize a clause and end it with a period. It must not start with an ID or a name."""
+    return clause[:1].upper() + clause[1:].removesuffix(".") + "."
 
 
 def duration(seconds: float) -> str:

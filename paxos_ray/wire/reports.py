@@ -465,7 +465,7 @@ class Divergence(NamedTuple):
         return self.position
 
     def __str__(self) -> str:
-        subject = repr(self.object) if self.object else "the answers and timers"
+        subject = repr(self.object) if self.object else "method results and timers"
         problem = f"the replicas of {subject} disagree as of {self.position}"
         citizens = ", ".join(self.citizens)
         if self.decided:
@@ -577,7 +577,7 @@ def confirmed_progress(report: IslandReport) -> Progress:
         return progress
     answered = {citizen.id for citizen in report.citizen_reports}
     voters = progress.government.parliament
-    silent = [f"{id} does not answer" for id in voters if id not in answered]
+    silent = [f"{id} is not responding" for id in voters if id not in answered]
     return replace(progress, shaped=not silent, underway=(*silent, *progress.underway))
 
 

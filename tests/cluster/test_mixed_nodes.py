@@ -171,7 +171,9 @@ def test_a_step_that_only_the_island_blocks_says_so(
     launch(user, name, citizens=4, num_cpus=0.1)
     user.call(deploy, name, "tallies", 1)
     run = user.call(start_step, name, {"num_cpus": 1})
-    user.call(work.await_status, name, has_alarm, "waits for 1 CPU, and the island's own citizens")
+    user.call(
+        work.await_status, name, has_alarm, "waiting for 1 CPU, but the island's own citizens"
+    )
     shown = " ".join(command(nodes, "runs", "show", name, "tallies", "steps", run).split())
     assert "1 CPU, for which the island's own processes leave no room" in shown
     user.call(work.scale, name, 3)
@@ -219,7 +221,7 @@ def test_a_majority_on_spot_nodes_is_avoided_and_raises_an_alarm(
     nodes.kill(lost)
     left = 3 - lost
     user.call(await_machines, name, {"citizen/": [left, 3, 4], "coordinator": [left]})
-    status = user.call(work.await_status, name, has_alarm, "2 of the 3 voters are on spot nodes")
+    status = user.call(work.await_status, name, has_alarm, "2 of 3 voters are on spot nodes")
     assert status.health == "degraded"
     assert [node.is_spot for node in status.nodes if node.citizens].count(True) == 2
 

@@ -70,7 +70,7 @@ def times(jobs):
 @pytest.mark.parametrize("name", ["keep_runs_s", "keep_failed_runs_s"])
 def test_a_rejected_deployment_deletes_nothing(island, deploy, jobs, name):
     outside.faults.add("library")
-    with pytest.raises(paxos_ray.InvalidClass, match="earlier code goes on"):
+    with pytest.raises(paxos_ray.InvalidClass, match="previous version keeps running"):
         deploy(NeedsLibrary, **{name: KEEP_S})
     island.advance(OVER_MS)
     assert len(jobs.runs()) == 2

@@ -22,4 +22,4 @@ def test_a_waiting_undo_raises_an_alarm(embed):
     island = embed()
     trips = island.actors("trips", Trip)
     trips["a"].book.start(trips["hotel"].ignore.start())
-    until(lambda: "waits for a request to the run" in str(island.status().alarms))
+    until(lambda: "is waiting for a request to the run" in str(island.status().alarms))

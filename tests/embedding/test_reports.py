@@ -82,7 +82,7 @@ def test_a_group_that_has_not_started_is_no_alarm(embed):
     island.shutdown()
     status = embed().status()
     assert (status.health, status.alarms) == ("healthy", ())
-    assert "'orders' have no hosts yet" in status.underway[0]
+    assert "'orders' has no hosts yet" in status.underway[0]
 
 
 def test_the_status_has_the_running_turns(embed):
@@ -133,7 +133,7 @@ def test_a_start_after_a_crash_is_a_warning(embed, tmp_path):
     program = "import os, sys, paxos_ray; paxos_ray.embed('shop', storage=sys.argv[1]); os._exit(0)"
     subprocess.run([sys.executable, "-c", program, tmp_path / "state"], check=True)
     (resumed,) = [event for event in embed().events() if event.kind == "resumed"]
-    assert resumed.severity == "warning" and "had not stopped it" in resumed.text
+    assert resumed.severity == "warning" and "did not shut it down" in resumed.text
 
 
 def test_only_the_latest_restarts_are_kept(embed, monkeypatch):
@@ -150,7 +150,7 @@ def test_an_alarm_is_recorded_once_and_clears(embed, caplog, monkeypatch):
     for number in range(9):
         island.map("texts").put(str(number), "x" * 100_000)
     until(lambda: "alarm" in kinds(island))
-    assert "growth is refused" in caplog.text
+    assert "calls that add data are rejected" in caplog.text
     island.shutdown()
     island = embed()
     await_status(island, lambda status: status.health == "degraded")
@@ -229,7 +229,7 @@ def test_writes_wait_while_the_disk_is_full(embed, monkeypatch):
     assert visits.value() == 1
     response = visits.increment.remote()
     status = island.status()
-    assert status.health == "down" and "more room" in status.health_reason
+    assert status.health == "down" and "more space" in status.health_reason
     assert status.leader.writes == 1
     is_full.clear()
     assert response.result(SOON_S) == 2

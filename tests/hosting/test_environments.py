@@ -168,7 +168,7 @@ def test_a_restart_loses_the_values_and_says_so(cluster: str, name: str, tmp_pat
         island = paxos_ray.launch(name, 1, **options)
         probe = island.actors("probes")[0]
         assert [probe.variable("FLAVOUR"), probe.variable("PASSWORD")] == ["salt", None]
-        lost = "lost the environment of the job that deployed them, with the variable PASSWORD. "
+        lost = "lost the environment of the job that deployed it, including the variable PASSWORD. "
         await_status(island, lambda status: any(lost in alarm for alarm in status.alarms))
         deployer.deploy(name, stored)
         assert [lost in warning for warning in deployer.warnings] == [True]
@@ -257,7 +257,9 @@ def test_a_runtime_env_that_fails_is_reported(island: Island) -> None:
     readers = island.actors("readers", reader_class(), hosts=1)
     assert not starters(island.name), "the launcher has no environment to keep"
     for runtime_env in ({"working_dir": "file:///nowhere/code.zip"}, {"conda": "no-such-name"}):
-        with pytest.raises(InvalidClass, match=r"cannot start.*runtime_env.*earlier code goes on"):
+        with pytest.raises(
+            InvalidClass, match=r"cannot start.*runtime_env.*previous version keeps"
+        ):
             island.actors("readers", reader_class(), ray_options={"runtime_env": runtime_env})
     assert readers[0].file(__file__)
 

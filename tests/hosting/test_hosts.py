@@ -247,7 +247,7 @@ def test_earlier_code_continues_if_new_hosts_cannot_start(island: Island) -> Non
     actors = island.actors("salted", tally_class(), hosts=1, ray_options=options)
     assert actors[0].describe()[3] == "salt"
     options = {"runtime_env": {"working_dir": "file:///nowhere/code.zip"}}
-    with pytest.raises(InvalidClass, match=r"cannot start.*earlier code goes on"):
+    with pytest.raises(InvalidClass, match=r"cannot start.*previous version keeps running"):
         island.actors("salted", tally_class(), ray_options=options)
     assert actors[0].describe()[3] == "salt"
     (host,) = actors.status().hosts

@@ -62,7 +62,7 @@ def release(island, project):  # noqa: F811
 def test_the_earlier_code_continues_after_a_failed_import(release, top, error):
     orders = release("orders", "asyncio.get_event_loop().run_until_complete(asyncio.sleep(0))")
     pid = orders["a"].pid()
-    with pytest.raises(InvalidClass, match=f"(?s){error}.*The earlier code goes on"):
+    with pytest.raises(InvalidClass, match=f"(?s){error}.*The previous version keeps running"):
         release("orders", top)
     assert orders["a"].pid() == pid
 

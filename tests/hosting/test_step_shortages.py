@@ -68,7 +68,7 @@ def test_steps_say_what_they_wait_for_and_a_missing_node_is_an_alarm(cluster) ->
 
         third = jobs["third"].fit.start({"resources": {"TPU": 4}, "label_selector": {"zone": "a"}})
         (alarm,) = until(lambda: island.status().alarms)
-        assert "waits for a node with 4 TPU, the label zone=a" in alarm
+        assert "is waiting for a node with 4 TPU, the label zone=a" in alarm
         assert island.status().health == "degraded"
         third.cancel()
         until(lambda: not island.status().alarms)

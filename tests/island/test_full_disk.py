@@ -22,7 +22,7 @@ def test_writes_wait_for_space_and_reads_continue(disk: Path, name: str) -> None
     shelf.put("small", 1)
     backup = island.backup(disk / "backup").url
     (disk / "other").write_bytes(bytes(92 << 20))
-    await_status(island, lambda status: any("more room" in each for each in status.underway))
+    await_status(island, lambda status: any("more disk space" in each for each in status.underway))
     puts = [shelf.put.remote(str(key), os.urandom(500_000)) for key in range(8)]  # would not fit
     with pytest.raises(TimedOut):
         puts[0].result(0.5)

@@ -35,7 +35,7 @@ def test_the_others_keep_their_state_and_the_leader_is_replaced_immediately(name
     ray.get(leader.__ray_call__.remote(keep_a_deleted_account))
 
     accounts["bob"].deposit(0)
-    blame = f"'accounts' at {damaged} is damaged"
+    blame = f"'accounts' on {damaged} is damaged"
     status = await_status(island, lambda status: blame in str(status.alarms))
     assert "deterministic" not in str(status.alarms)
     until(lambda: island.government().leader != damaged)

@@ -136,8 +136,8 @@ def test_the_status_shows_what_processes_hold_and_which_limits_are_near(island: 
     assert status.limits.queue_bytes == 600
     for citizen in status.citizens:  # there is an alarm from half of a limit on
         weight = citizen.log_weight or 0
-        alarm = f"the log of {citizen.id}: {weight:,} bytes; the limit is 2,000"
-        assert (alarm in status.alarms) == (weight >= 1_000)
+        alarm = f"the log of {citizen.id}: {weight:,} bytes, with a limit of 2,000"
+        assert (f"memory use is high for {alarm}" in status.alarms) == (weight >= 1_000)
 
 
 def test_invalid_limits_and_options_are_rejected(island: Island) -> None:

@@ -54,7 +54,7 @@ def test_the_quota_survives_a_kill_a_restart_and_a_restore(name: str, tmp_path: 
     island = paxos_ray.launch(name, storage=tmp_path / "files", quota_bytes=QUOTA)
     island.map("blobs").put("a", bytes(900_000))
     status = await_status(island, lambda status: status.alarms)
-    assert "growth is refused at its quota of 1.0 MB" in status.alarms[0] and not status.full
+    assert "of its quota of 1.0 MB" in status.alarms[0] and not status.full
     island.map("blobs").put("b", bytes(200_000))
     check_full(island)
     os.kill(island.status().leader_pid, signal.SIGKILL)

@@ -39,7 +39,7 @@ def test_a_voter_that_hangs_is_named_and_delays_a_renewal(monkeypatch: pytest.Mo
         router.members["d"].hung_at = 1.0  # it has no vote
         assert members.shaped
         router.members["c"].hung_at = 1.0
-        assert (members.shaped, members.describe()) == (False, ["c does not answer"])
+        assert (members.shaped, members.describe()) == (False, ["c is not responding"])
         members.renewal.request("a")
         members._move(list("abcd"))
         assert members._moving is None
@@ -68,7 +68,7 @@ def control_with(*answering: str) -> Control:
 
 def test_waiting_for_the_shape_ends_only_when_all_voters_respond() -> None:
     assert control_with("abd", "abc").await_target("scale", TARGET, SOON_S, False) == GOVERNMENT
-    with pytest.raises(TimedOut, match="c does not answer"):
+    with pytest.raises(TimedOut, match="c is not responding"):
         control_with("abd").await_target("scale", TARGET, 0.01, False)
 
 

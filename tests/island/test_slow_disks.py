@@ -46,6 +46,6 @@ def test_a_slow_sync_causes_a_handover_and_a_hanging_read_an_election(name, tmp_
     second = island.government().leader
     delay(island, second, "get", 10 * SOON_S)
     until(lambda: ledgers.add(island) or island.government().leader != second)
-    assert any("its disk hangs" in event.text for event in island.events())
+    assert any("its disk is not responding" in event.text for event in island.events())
     ledgers.check(island)
     await_status(island, is_whole)

@@ -242,7 +242,7 @@ def test_a_renewal_names_a_node_on_the_old_release(tmp_path: Path) -> None:
         code, out, err = finish_command(new)
         status = json.loads(out)
         address = status["citizens"][0]["address"]
-        assert code == 0 and f"different releases: paxos_ray {OLD} runs on {address} (" in err
+        assert code == 0 and f"mixed releases: paxos_ray {OLD} runs on {address} (" in err
         assert "the coordinator" in err
         assert (status["health"], status["level"]) == ("degraded", OLD_LEVEL)
         assert {citizen["release"] for citizen in status["citizens"]} == {OLD, NEW}

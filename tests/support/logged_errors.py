@@ -25,7 +25,7 @@ MAX_SHOWN = 5
 
 ALWAYS_ALLOWED = (
     # Whether a kill or a shutdown lasts long enough for these events depends on the machine's load.
-    r"^island .*: (There is no majority|The only voter does not answer|The island is down)",
+    r"^island .*: (There is no majority|The only voter is not responding|The island is down)",
     # When a test cluster node dies, Ray may restart its citizen on a node without its file.
     r"^this citizen cannot start: /srv/.*: there is no such file",
     # Ray also reports this error to the process that started the actor.

@@ -40,7 +40,7 @@ _TOPICS = {
 
 _OUTCOMES = {
     "elected": "The others elected a new leader.",
-    "joined": "A new replica filled the gap.",
+    "joined": "A new replica took its place.",
     "host_started": "A new host took its place and resumed from the stored state.",
     "returned": "It is responding again.",
     "restarted": "It was restarted from its disk.",
@@ -190,8 +190,8 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
         text = "Nothing was lost since the first event. What happened before that is not recorded."
         return Safety("safe", "No loss on record", text)
     text = (
-        "Every acknowledged write is still there: it counts only once most voters have it, and "
-        f"{alive} of {len(voters)} are alive."
+        "Every acknowledged write is intact. A write is acknowledged only once most voters have "
+        f"it, and {alive} of {len(voters)} are alive."
     )
     return Safety("safe", "Nothing was lost", text)
 

@@ -69,15 +69,15 @@ class FailureEvents:
         doubled_s = min(2 * recorded.interval_s, LAST_INTERVAL_S)
         recorded.interval_s = doubled_s if is_ongoing else FIRST_INTERVAL_S
         recorded.due = now + recorded.interval_s
-        title = f"The actors {name!r} have had {counted(new, 'failure')} of runs"
-        title += "." if new == total else f" since the last such event, and {total:,} in all."
-        detail = "None of these runs is still failed."
+        title = f"Group {name!r} had {counted(new, 'run failure')}"
+        title += "." if new == total else f" since the last such event ({total:,} in total)."
+        detail = "None of these runs is still in the failed state."
         if "delivered" in summary:
-            detail = "All runs that are still failed have passed their errors to their parents."
+            detail = "All remaining failed runs have passed their errors to their parents."
         if latest := describe_latest_failure(name, summary):
             command = shlex.join(["paxos-ray", "runs", "ls", self._island, name])
             # The failures that this event counts may have been retried or delivered since.
-            detail = f"One run that is still failed is {latest}. "
-            detail += f"`{command} --state failed` lists all."
+            detail = f"One of the remaining failed runs is {latest}. "
+            detail += f"List them with `{command} --state failed`."
         fields = {"subject": name, "title": title, "detail": detail}
         self._events.record(RUNS_FAILED, "warning", f"{title} {detail}", **fields)

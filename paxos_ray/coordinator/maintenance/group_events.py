@@ -27,25 +27,27 @@ class GroupEvents:
             self._compare(earlier.get(name), group)
 
     def _on_removed(self, name: str) -> None:
-        self._record("actors_removed", "info", f"The actors {name!r} were deleted.", subject=name)
+        self._record("actors_removed", "info", f"Group {name!r} was deleted.", subject=name)
 
     def _compare(self, before: ActorsStatus | None, group: ActorsStatus) -> None:
         name, hosts = group.name, counted(group.wanted_hosts, "host")
-        actors = f"actors {name!r}"
         if before is None:
-            text = f"The {actors} ({group.class_name}) were deployed, for {hosts}."
+            text = f"Group {name!r} ({group.class_name}) was deployed with {hosts}."
             self._record_change("actors_deployed", text, name)
         elif group.version > before.version:
             text = (
-                f"New code of the {actors} was deployed as version {group.version}. Their hosts "
-                "are replaced one at a time."
+                f"Version {group.version} of group {name!r} was deployed. Its hosts are being "
+                "replaced one at a time."
             )
             self._record_change("actors_deployed", text, name)
         elif group.version < before.version:
-            text = f"The new code of the {actors} cannot start, so version {group.version} stays."
+            text = (
+                f"The new code for group {name!r} cannot start, so version {group.version} stays "
+                "in use."
+            )
             self._record("actors_deployed", "warning", text, subject=name)
         if before is not None and before.wanted_hosts != group.wanted_hosts:
-            text = f"The {actors} are being scaled from {before.wanted_hosts} to {hosts}."
+            text = f"Group {name!r} is scaling from {before.wanted_hosts} to {hosts}."
             self._record_change("actors_scaled", text, name)
 
     def _record_change(self, kind: str, text: str, name: str) -> None:

@@ -86,7 +86,7 @@ class HealthEvents:
                 self._alarms[name] = now
             elif now - seen_at >= ALARM_OVER_AFTER_S:
                 del self._alarms[name]
-                text = f"The alarm about {name} has ended."
+                text = f"The alarm about {name} has cleared."
                 self._events.record("alarm_ended", "info", text, subject=name)
 
     def _check_health(self, report: IslandReport) -> None:

@@ -36,8 +36,8 @@ class HostEvents(GroupEvents):
         self._lost[name][id] = None
         self._changing.add(name)
         text = (
-            f"The host {id} of the actors {name!r}{self._place(node)} is gone: {how}. Its actors "
-            "continue from their stored states on another host."
+            f"Host {id} of group {name!r}{self._place(node)} was lost: {how}. Its actors will "
+            "resume from their stored state on another host."
         )
         voters = len(government.parliament) if government is not None else 0
         self._record(
@@ -47,7 +47,7 @@ class HostEvents(GroupEvents):
             node_id=node,
             subject=id,
             id=f"host_died {id}",
-            title=f"A host of the actors {name!r} died.",
+            title=f"A host of group {name!r} died.",
             address=self._address(node),
             nothing_lost=was_watched and self._router.events.rules_out_loss(voters),
         )
@@ -61,7 +61,6 @@ class HostEvents(GroupEvents):
     def _compare(self, before: ActorsStatus | None, group: ActorsStatus) -> None:
         super()._compare(before, group)
         name, hosts = group.name, counted(group.wanted_hosts, "host")
-        actors = f"actors {name!r}"
         if before is not None and before.wanted_hosts != group.wanted_hosts:
             self._lost.pop(name, None)
         running = {host.id for host in before.hosts if host.pid} if before else set()
@@ -69,17 +68,15 @@ class HostEvents(GroupEvents):
             if host.pid and host.id not in running:
                 lost = next(iter(self._lost[name]), None)
                 self._lost[name].pop(lost or "", None)
-                text = f"The new host {host.id} of the {actors} runs{self._place(host.node_id)}"
-                text += "." if lost is None else f", and replaces {lost}."
+                text = f"Host {host.id} of group {name!r} started{self._place(host.node_id)}"
+                text += "." if lost is None else f", replacing {lost}."
                 fields = {"node_id": host.node_id, "subject": host.id, "replaces": lost}
                 fields["address"] = self._address(host.node_id)
                 self._record("host_started", "info", text, id=f"host_started {host.id}", **fields)
         has_lost_host = any(host.id in self._lost[name] for host in group.hosts)
         if group.settled and name in self._changing and not has_lost_host:
             self._changing.remove(name)
-            text = (
-                f"All {actors} are served, by {hosts} with version {group.version} of their code."
-            )
+            text = f"Group {name!r} is running version {group.version} on {hosts}."
             self._record("actors_settled", "info", text, subject=name)
 
     @override

@@ -22,7 +22,7 @@ If a ping is a full interval late, the host's process is probed. The host is dec
 ignores two probes. An actor method cannot block a probe.
 """
 
-SILENT = "its process does not answer"
+SILENT = "its process is not responding"
 
 
 class HostProbes:
@@ -51,7 +51,7 @@ class HostProbes:
         if outcome.done() and outcome.result() is None:
             return ""
         if outcome.done() and isinstance(outcome.result(), ProcessEnded):
-            return "its process ended"
+            return "its process exited"
         if address is None:
             await asyncio.sleep(PING_S)
             return ""

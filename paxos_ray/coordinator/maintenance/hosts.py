@@ -82,12 +82,12 @@ FIRST_START_S = 120.0
 SWEEP_INTERVAL_S = 1.0
 """The interval between sweeps for detached step processes that should have exited."""
 
-_UNKNOWN_TO_RAY = "Ray no longer has its process"
+_UNKNOWN_TO_RAY = "Ray no longer knows about its process"
 _DIES_IN_IMPORT = (
     "its process keeps ending while it starts. A module of the application may crash it, or need "
     "too much memory: see Ray's logs"
 )
-_BEFORE_RECOVERY = "it ran before the recovery"
+_BEFORE_RECOVERY = "it was started before the recovery"
 
 
 class HostSupervisor:

@@ -27,5 +27,5 @@ def describe_lost(lost: Lacking, limit: int = _KEYS_IN_STATUS) -> str:
     """Return a message about these lost values that lists at most `limit` of their keys."""
     count = "1 large value is" if len(lost) == 1 else f"{len(lost):,} large values are"
     keys = format_keys(chain(*lost.values()), limit)
-    text = f"{count} lost: no citizen that answers has an intact copy"
-    return f"{text}. Put again, or delete: {keys}" if keys else text
+    text = f"{count} lost: no responding citizen has an intact copy"
+    return f"{text}. Store again or delete: {keys}" if keys else text

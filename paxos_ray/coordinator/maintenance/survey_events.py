@@ -63,7 +63,7 @@ class SurveyEvents(HealthEvents):
 
     async def announce_restart(self, why: str, **fields: str) -> None:
         """Record that this restart is planned, so that the next coordinator knows."""
-        text = f"The coordinator is being restarted {why}. Its deputy serves the clients."
+        text = f"The coordinator is restarting {why}. Its deputy is serving the clients."
         self._events.record("coordinator", "info", text, subject=_LEAVING, **fields)
         await self._events.share()
 
@@ -81,12 +81,12 @@ class SurveyEvents(HealthEvents):
         node = str(ray.get_runtime_context().get_node_id())
         record = partial(self._events.record, "coordinator", node_id=node, address=address)
         if beginnings and beginnings[-1].subject != _LEAVING:
-            title = f"The coordinator stopped answering, and Ray has started another on {address}."
-            detail = "It only passes messages on, and holds no data."
+            title = f"The coordinator stopped responding, and Ray started a new one on {address}."
+            detail = "The coordinator only forwards messages and stores no data."
             record("warning", f"{title} {detail}", title=title, detail=detail)
         else:
-            text = f"A new coordinator runs on {address}, with paxos_ray {__version__}."
-            text += "" if beginnings else " It knows of no earlier events."
+            text = f"A new coordinator started on {address}, running paxos_ray {__version__}."
+            text += "" if beginnings else " It has no record of earlier events."
             record("info", text, lacks_past=not beginnings)
 
     def _check_processes(self, report: IslandReport) -> None:
@@ -95,7 +95,7 @@ class SurveyEvents(HealthEvents):
             id, node = citizen.id, citizen.node
             if self._pids.setdefault(id, citizen.pid) != citizen.pid:
                 self._pids[id] = citizen.pid
-                text = f"The process of {id} had ended. A new one has resumed from its file."
+                text = f"The process of replica {id} exited. A new one resumed from its file."
                 record("restarted", "info", text, citizen=id, node_id=node, subject=id)
         if government is not None:
             self._pids = {id: pid for id, pid in self._pids.items() if id in government.citizens}
@@ -111,5 +111,5 @@ class SurveyEvents(HealthEvents):
                     self._addresses[place["node"]] = place["address"]
         living = {node.id for node in report.nodes} | {c.node for c in report.citizen_reports}
         for node in [node for node in self._addresses if node not in living and report.nodes]:
-            text = f"The node {self._addresses.pop(node)} has left the Ray cluster."
+            text = f"Node {self._addresses.pop(node)} left the Ray cluster."
             self._events.record("node_lost", "warning", text, node_id=node, id=f"node_lost {node}")

@@ -74,7 +74,9 @@ class Autoscaler:
             return
         citizens = self._decisions.decide(now, rate, target.citizens, len(government.parliament))
         if citizens is not None:
-            await membership.want(target.next(citizens, rules), f"for {rate:,.0f} reads a second")
+            await membership.want(
+                target.next(citizens, rules), f"to serve {rate:,.0f} reads per second"
+            )
 
 
 class RateMeter:

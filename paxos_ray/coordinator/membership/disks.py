@@ -126,7 +126,7 @@ class Disks:
         """Explain why no citizen can be launched."""
         most = max(shortage.room_bytes for shortage in self._shortages.values())
         return (
-            f"no disk has room for a new replica: it needs {byte_size(self._needed_bytes)} in "
-            f"{self._directory}, and the most that a node has is {byte_size(most)}. Enlarge a "
-            "disk, or add a node"
+            f"no disk has enough space for a new replica: it needs {byte_size(self._needed_bytes)} "
+            f"in {self._directory}, but no node has more than {byte_size(most)}. Expand a disk or "
+            "add a node"
         )

@@ -91,13 +91,13 @@ class Membership:
     def _record_target(self, target: TargetSize, why: str) -> None:
         before, rules, router = self.target, target.autoscale, self._router
         if rules != before.autoscale:
-            text = "Automatic scaling is off."
+            text = "Autoscaling is off."
             if rules is not None:
-                text = f"Automatic scaling is on, for {rules.minimum} to {rules.maximum} replicas."
+                text = f"Autoscaling is on, with {rules.minimum} to {rules.maximum} replicas."
             router.events.record("scaling", "info", text)
         if target.citizens != before.citizens:
             size = counted(target.citizens, "replica")
-            text = f"The island is being scaled from {before.citizens} to {size}, {why}."
+            text = f"The island is scaling from {before.citizens} to {size} {why}."
             router.events.record("scaling", "info", text)
             router.narrator.on_target()
 
@@ -161,7 +161,7 @@ class Membership:
         """Return status lines for silent voters, joining and leaving citizens, and errors."""
         government = self._router.government
         missing = [] if government is None else missing_voters(government, self._router.members)
-        silent = [f"{id} does not answer" for id in missing]
+        silent = [f"{id} is not responding" for id in missing]
         joining = [f"{id} {state}" for id, state in self.joining.pending.items()]
         leaving = [f"{id} {state}" for id, state in self._leaving.items()]
         ignored = self._router.failure_handler.refused.items()
@@ -255,7 +255,7 @@ class Membership:
             if id in government.parliament and self._leaving.keys() & government.parliament:
                 continue
             if self.can_spare(bool(self._leaving)):
-                self._router.narrator.leaving[id] = "which has more than it needs"
+                self._router.narrator.leaving[id] = "because there were more replicas than needed"
                 self._leave(id, "is being removed")
 
     @property
@@ -383,7 +383,7 @@ class Membership:
         is_new = not self._no_room
         self._no_room = self._disks.describe()
         if is_new:
-            text = sentence(f"The island cannot grow, because {self._no_room}")
+            text = sentence(f"The island cannot grow because {self._no_room}")
             title = "A replica cannot join."
             self._router.events.record("join_failed", "warning", text, title=title, detail=text)
 
@@ -432,7 +432,8 @@ class Membership:
             state = "is being removed, since its node has enough voters"
         else:
             leaving, state = moving, "is being removed, since another has joined in its place"
-            why = "for the renewal" if moving in self.renewal.ids else "for one on a better node"
+            is_renewed = moving in self.renewal.ids
+            why = "as part of the renewal" if is_renewed else "to make way for one on a better node"
         alive.remove(leaving)
         self._router.narrator.leaving[leaving] = why
         self._leave(leaving, state)

@@ -48,8 +48,8 @@ class Renewal:
             ids = [id for id in ids if id in government.citizens]
         if new := {*ids} - self.ids.keys():
             text = (
-                f"A renewal replaces {counted(len(new), 'replica')}, one at a time, by processes "
-                "of the paxos_ray that is installed now."
+                f"A renewal is replacing {counted(len(new), 'replica')}, one at a time, with "
+                "processes that run the currently installed paxos_ray."
             )
             self._router.events.record("renewal", "info", text)
         self.ids = dict.fromkeys(ids)
@@ -71,6 +71,6 @@ class Renewal:
         self.ids = {}
         self._on_abandoned()
         self._failure = None
-        text = "The renewal was abandoned, because a node's paxos_ray is too old for the island."
+        text = "The renewal was abandoned because a node's paxos_ray is too old for the island."
         self._router.events.record("renewal", "warning", text)
         self._router.changed.notify()

@@ -83,7 +83,7 @@ class SlowCitizens:
         """Yield the citizens that are slow or whose disks are hung."""
         for member, history in self._known():
             if member.disk_hangs:
-                yield SlowCitizen(member.id, member.node, "its disk does not answer")
+                yield SlowCitizen(member.id, member.node, "its disk is not responding")
             elif delay := history.delay:
                 yield SlowCitizen(member.id, member.node, str(delay), delay.cause is Cause.NETWORK)
 

@@ -61,13 +61,16 @@ class Delay(NamedTuple):
 
     def __str__(self) -> str:
         if self.cause is Cause.PROCESSOR:
-            return f"it waits for a processor {self.own:.0%} of the time"
+            return f"it waits for a CPU {self.own:.0%} of the time"
         subject = {
-            Cause.SYNC: "a sync of its disk",
-            Cause.READ: "a read from its disk",
+            Cause.SYNC: "an fsync",
+            Cause.READ: "a disk read",
             Cause.NETWORK: "a round trip from the coordinator",
         }[self.cause]
-        return f"{subject} takes {duration(self.own)}, and {duration(self.usual)} at the others"
+        return (
+            f"{subject} takes {duration(self.own)}, compared with {duration(self.usual)} on the "
+            "other replicas"
+        )
 
 
 def compare(

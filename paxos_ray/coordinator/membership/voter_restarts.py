@@ -77,7 +77,7 @@ class VoterRestarts:
             is_listed = government is None or government.lists(file.id, file.cookie)
             if is_listed and not file.problem and file.id not in living:
                 await asyncio.to_thread(exit_if_deposed, router.island)
-                id, text = file.id, f"The replica {file.id} is started again from its file."
+                id, text = file.id, f"Replica {file.id} is restarting from its file."
                 router.events.record(
                     "restarted", "warning", text, citizen=id, node_id=file.node, subject=id
                 )

@@ -24,7 +24,7 @@ _MARGIN_S = 2.0  # relays notice the same change at different times, and by diff
 _EARLIER_S = 0.001
 
 _CUT_OFF = "The coordinator was cut off from a majority of the voters."
-_SERVED = "Its deputy still reached them, and served the clients on their side."
+_SERVED = "Its deputy could still reach them and kept serving the clients on their side."
 _CORRECTED: dict[str, dict[str, Any]] = {
     "quorum_lost": {"text": f"{_CUT_OFF} {_SERVED}", "title": _CUT_OFF, "detail": _SERVED},
     "down": {"kind": "degraded", "text": f"The island is degraded. {_CUT_OFF}"},

@@ -60,7 +60,7 @@ class Narrator:
         records the events itself, so this relay's events count only if it finds a majority.
         """
         self._events.hold()
-        text = "Clients got no answer from the coordinator, and turned to its deputy."
+        text = "Clients got no response from the coordinator and failed over to its deputy."
         self._events.record("deputy", "warning", text)
         self._is_pause_partial = True
         self._pauses.begin()
@@ -85,7 +85,7 @@ class Narrator:
             return
         del self._losses[id]
         if loss.role and government is not None:
-            text = f"The replica {id} answers again, after {duration(self._clock() - loss.since)}."
+            text = f"Replica {id} is responding again after {duration(self._clock() - loss.since)}."
             self._record("returned", "info", text, government.citizens[id])
             self._check_voters(government)
 
@@ -136,7 +136,7 @@ class Narrator:
             text = f"The {role} {id}{_place(citizen)} died: {loss.how}."
             self._record("died", "warning", text, citizen, self._settings.launch, role=role)
         else:
-            text = f"The {role} {id}{_place(citizen)} stopped answering: {loss.how}."
+            text = f"The {role} {id}{_place(citizen)} stopped responding: {loss.how}."
             self._record("silent", "warning", text, citizen, role=role)
         self._check_voters(government)
 
@@ -148,20 +148,22 @@ class Narrator:
         subject = "" if self._events.is_deputy else COORDINATOR_VIEW
         if not has_quorum and since is None:
             self._no_quorum_since, self._has_lacked_quorum = self._clock(), True
-            title, detail = "The only voter does not answer.", "Writes wait until it is back."
+            title = "The only voter is not responding."
+            detail = "Writes are blocked until it is back."
             text = f"{title} {detail}"
             if len(voters) > 1:
-                title, detail = "There is no majority.", "Writes wait until enough voters are back."
+                title = "There is no majority."
+                detail = "Writes are blocked until enough voters are back."
                 text = (
-                    f"There is no majority: {missing} of the {len(voters)} voters do not answer. "
-                    "Writes wait until enough of them are back."
+                    f"There is no majority: {missing} of {len(voters)} voters are not responding. "
+                    "Writes are blocked until enough of them are back."
                 )
             self._events.record(
                 "quorum_lost", "error", text, subject=subject, title=title, detail=detail
             )
         elif has_quorum and since is not None:
             self._no_quorum_since = None
-            text = f"A majority of the voters is back, after {duration(self._clock() - since)}."
+            text = f"A majority of the voters is back after {duration(self._clock() - since)}."
             is_safe = self._events.rules_out_loss(len(voters))
             self._events.record(
                 "quorum_regained", "info", text, subject=subject, nothing_lost=is_safe
@@ -188,12 +190,11 @@ class Narrator:
         elif is_partial:
             clause = f"Writes paused for at least {duration(pause_s)}"
             rest = (
-                f": that was the longest wait at the {relay}, without the time until clients "
-                "reached it"
+                f" (the longest wait at the {relay}, excluding the time clients took to reach it)"
             )
         else:
             clause = f"Writes paused for {duration(pause_s)}"
-            rest = f", the longest wait at the {relay}"
+            rest = f" (the longest wait at the {relay})"
         self._events.record(
             "pause", "info", f"{clause}{rest}.", title=f"{clause}.", pause_s=pause_s
         )
@@ -201,10 +202,10 @@ class Narrator:
     def _record_leader(self, before: Government, government: Government) -> None:
         new, old = government.leader, before.leader
         if old in self._losses:
-            kind, text = "elected", f"The voters elected {new} as leader, in place of {old}."
+            kind, text = "elected", f"The voters elected {new} to replace {old} as leader."
         else:
             why = f", {self.handover[1]}" if self.handover[0] == new else ""
-            kind, text = "handover", f"The replica {new} took over as leader from {old}{why}."
+            kind, text = "handover", f"Replica {new} took over as leader from {old}{why}."
         self.handover = "", ""
         is_safe = kind == "elected" and self._events.rules_out_loss(len(before.parliament))
         citizen = government.citizens[new]
@@ -217,10 +218,10 @@ class Narrator:
             loss, why = self._losses.get(id), self.leaving.pop(id, "")
             self._joined_at.pop(id, None)
             if loss is None:
-                text = f"The replica {id} left the island{why and ', ' + why}."
+                text = f"Replica {id} left the island{why and ' ' + why}."
                 self._record("left", "info", text, citizen, "")
             elif not loss.is_dead:
-                text = f"The replica {id} was removed, because it did not answer."
+                text = f"Replica {id} was removed because it was not responding."
                 self._record("removed", "warning", text, citizen, "")
 
     def _record_arrivals(self, before: Government, government: Government) -> None:
@@ -229,16 +230,16 @@ class Narrator:
             citizen = government.citizens[id]
             if id not in before.acclimated:
                 self._joined_at[id] = now
-                text = f"The new replica {id}{_place(citizen)} has copied the state"
+                text = f"Replica {id}{_place(citizen)} copied the state and joined"
                 lost = self._take_vacancy(government)
                 if lost is None:
-                    text += ", and has joined."
+                    text += " the island."
                 else:
-                    text += f", and replaces {lost}."
+                    text += f", replacing {lost}."
                 self._record("joined", "info", text, citizen, "", replaces=lost)
             elif id in government.parliament and id not in before.parliament:
                 if id not in self._joined_at or now - self._joined_at[id] > NEWCOMER_S:
-                    text = f"The read replica {id} became a voter."
+                    text = f"Read replica {id} became a voter."
                     self._record("promoted", "info", text, citizen, government.number)
 
     def _take_vacancy(self, government: Government) -> str | None:

@@ -68,7 +68,7 @@ def lack_of_room(government: Government | None, members: Mapping[str, Member]) -
     if not full or 2 * len(lost) < len(government.parliament):
         return ""
     names = ", ".join(_name(government, id, members[id]) for id in sorted(full))
-    return f"writes wait until there is more room on the disks of {names}"
+    return f"writes are blocked until there is more disk space for {names}"
 
 
 def _describe(government: Government, id: str, member: Member | None) -> str:

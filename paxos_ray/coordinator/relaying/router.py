@@ -389,7 +389,7 @@ class Router:
                 title, text = "The disks are full.", f"The disks are full: {why}."
                 self.events.record("disk", "error", text, title=title, detail=sentence(why))
             else:
-                self.events.record("disk", "info", "Writes no longer wait for disk space.")
+                self.events.record("disk", "info", "Writes are no longer blocked by a full disk.")
             self.queue.pause_reason = why
 
     def _must_send(self, member: Member) -> bool:
@@ -488,7 +488,7 @@ class Router:
         if self.government is not None and id == self.government.leader:
             self.failure_handler.notify_candidates(id)
         if id not in self.members:
-            self.narrator.on_death(id, "Ray no longer has its process")
+            self.narrator.on_death(id, "Ray no longer knows about its process")
 
     def on_replicated(self, ids: Iterable[str], top: Position | None) -> None:
         """Note that these citizens have the log up to `top`, and schedule those that pass it on."""

@@ -133,7 +133,7 @@ def _earliest_reading(after: datetime) -> datetime:
 def _instants_showing(readings: Iterator[datetime], zone: tzinfo, year: int) -> Iterator[datetime]:
     """Yield, in order, the times at which the zone's clock shows one of the ascending `readings`.
 
-    Gives up after `_SEARCHED_YEARS` without one, counted from `year` at first.
+    Gives up after `_SEARCHED_YEARS` without one. The first search counts from `year`.
     """
     repetitions: deque[datetime] = deque()
     for reading in readings:

@@ -1,4 +1,4 @@
-"""Finds the schedules whose arguments equal those of a new one.
+"""Finds the existing schedules that have the same arguments as a new one.
 
 A schedule's digest and default name depend on its pickled arguments, and equal arguments can pickle
 differently: the order of a set, for example, depends on the hash seed. Those digests are stored and

@@ -1,7 +1,7 @@
 """Holds the failures of other processes' calls, which their clients resend to the next worker.
 
 `program_stop` explains why failures are held, and why they may wait for `NOTICE_DELAY_S`. During
-that delay a failure is *late*: its actor goes on to other clients' calls, because a failed call
+that delay a failure is *late*: its actor moves on to other clients' calls, because a failed call
 changes nothing. If the program turns out to be stopping, the call runs again on the next start, so
 its own client's later calls must not have started. They wait in `Turns`, as do all messages.
 

@@ -177,7 +177,7 @@ def restored_event(source: str, moment: datetime | Position | None) -> IslandEve
     """Return the first event of a restored island."""
     as_of = "" if moment is None else f", as of {moment}"
     title = f"The island was restored from {redact_url(source)}{as_of}."
-    detail = "Any later writes are not in it."
+    detail = "Any later writes are not included."
     return event_now("restored", "warning", f"{title} {detail}", title=title, detail=detail)
 
 

@@ -67,7 +67,7 @@ def write_backup(
         )
         replacement.delete_unused(has_lost_values=bool(lost))
     title = f"A backup of {backup.size:,} bytes was written to {redact_url(url)}."
-    detail = f"It lacks {counted(len(lost), 'lost large value')}." if lost else ""
+    detail = f"It is missing {counted(len(lost), 'lost large value')}." if lost else ""
     text = f"{title} {detail}".rstrip()
     event = event_now("backup", "warning" if lost else "info", text, title=title, detail=detail)
     tell_coordinator(Control(client), event)

@@ -102,7 +102,7 @@ def _check_bucket(request: Request, bucket: str) -> None:
     The credentials may be limited to objects, or to this prefix, so this lists the prefix. A plain
     `ls` would raise the same error for an empty prefix.
     """
-    prefix = (request.path.strip("/") + "/").partition("/")[2]
+    _, _, prefix = (request.path.strip("/") + "/").partition("/")
     if "s3" in request.protocols:
         bucket, prefix, _ = request.filesystem.split_path(request.path.rstrip("/") + "/")
         options = {"Prefix": prefix, "Delimiter": "/", **request.filesystem.req_kw}

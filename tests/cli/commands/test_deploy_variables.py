@@ -137,7 +137,7 @@ def test_the_variables_of_a_program_stay(cluster, name, project):
         if starter.startswith(STARTER) and (actor := find_named(starter, name)):
             ray.kill(actor)
     until(lambda: not any(each.startswith(STARTER) for each in names(name)))
-    with pytest.raises(paxos_ray.InvalidClass, match=r"lacks TILL_KEY.* earlier code goes on"):
+    with pytest.raises(paxos_ray.InvalidClass, match=r"lacks TILL_KEY.* previous version keeps"):
         deploy(3, adopt_environment=True)
     assert deploy(3, env_file=[], adopt_environment=True)[1] == "sandbox"
 

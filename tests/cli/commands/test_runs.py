@@ -244,10 +244,10 @@ def test_a_step_under_way_is_counted_and_named_if_it_delays_a_handover(
     assert ("steps_running", ("refunds",), 1) in metrics.turn_readings(report, metrics.Totals())
     assert ("runs", ("refunds", "running"), 1) in metrics._store_readings("refunds", summary(shop))
     monkeypatch.setattr(activity, "STALL_S", 0)
-    assert "the step" not in str(refunds.activity())
+    assert "step pay" not in str(refunds.activity())
     with pytest.raises(paxos_ray.TimedOut):
         shop.actors("refunds", Changed, hosts=1, timeout_s=0.5)
-    until(lambda: "when the step pay of the run 'r' of 'ann' has ended" in str(refunds.activity()))
+    until(lambda: "until step pay of run 'r' of 'ann' finishes" in str(refunds.activity()))
     outside.release("pay")
     run.result(SOON_S)
 

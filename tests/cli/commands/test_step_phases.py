@@ -109,7 +109,7 @@ def test_a_step_is_shown_from_its_start_to_its_end(shop, jobs, command, cluster_
     note_shortage(shop, run, MISSING)
     assert run.status().waits_for.endswith("waiting for a node with 1 GPU")
     (alarm,) = alarms(shop)
-    assert "the step train of the run 'r' of jobs['a'] waits for a node with 1 GPU" in alarm
+    assert "step train of run 'r' of jobs['a'] is waiting for a node with 1 GPU" in alarm
     assert row_of(run).tone == "warning"
 
     cluster_has_room.set()

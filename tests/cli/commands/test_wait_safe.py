@@ -31,12 +31,12 @@ def placed(homes: str, draining: str = "", alive: str = "xyz", **fields: Any) ->
 
 UNSAFE = {
     "losing the node at x would stop writes": placed("xxy"),
-    "c does not answer": placed("xy"),
+    "c is not responding": placed("xy"),
     "the node at z is leaving": placed("xyz", draining="z"),
     "the node at y is leaving": placed("xyz", alive="xz"),
     "waits for a snapshot": placed("xyz", catch_up=("waits for a snapshot", 0)),
     "gets 2 large values": replace(placed("xyz"), underway=("c gets 2 large values",)),
-    "does not return": placed("xyz", stuck_s=9.0),
+    "has not returned": placed("xyz", stuck_s=9.0),
 }
 
 

@@ -88,14 +88,12 @@ def test_the_page_tells_how_a_leader_and_a_host_died(
         os.kill(leader.pid, signal.SIGKILL)
         sees(
             rf"The leader died\.\s+{leader.id}.*elected a new leader.*Writes paused for \d.*"
-            "A new replica filled the gap",
+            "A new replica took its place",
             ".recap",
         )
         time.sleep(calm_s)
         os.kill(host.pid, signal.SIGKILL)
-        sees(
-            rf"A host of the actors 'carts' died\.\s+{host.id}.*A new host took its place", ".recap"
-        )
+        sees(rf"A host of group 'carts' died\.\s+{host.id}.*A new host took its place", ".recap")
         sees("Healthy.*Nothing was lost", ".answers")
         time.sleep(calm_s)
         if rewrite:

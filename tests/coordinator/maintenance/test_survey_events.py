@@ -37,31 +37,31 @@ def with_turn(age_s: float, waiting: int, host: str = "h-1") -> IslandReport:
 @pytest.mark.parametrize(
     ("given", "health", "reason"),
     [
-        (report(), "healthy", "All 3 replicas answer, and a leads."),
-        (report("ab"), "degraded", "The replica c does not answer"),
-        (report(wanted=5), "degraded", "3 of the 5 replicas"),
+        (report(), "healthy", "All 3 replicas are responding, and a is the leader."),
+        (report("ab"), "degraded", "Replica c is not responding"),
+        (report(wanted=5), "degraded", "3 of 5 replicas"),
         (with_dead(1), "degraded", "1 message to objects is dead"),
         (replace(report(), lost_values=2), "degraded", "2 large values"),
-        (report(stores={"carts": {**SUMMARY, "wanted": 2}}), "degraded", "1 of their 2 hosts"),
+        (report(stores={"carts": {**SUMMARY, "wanted": 2}}), "degraded", "1 of 2 hosts"),
         (with_turn(99, 0), "healthy", ""),
         (with_turn(1, 2), "healthy", ""),
         (with_turn(99, 2), "degraded", "carts['ann'] has been running for 99 s"),
-        (replace(with_turn(1, 0), silent_hosts={"h-1": 40}), "degraded", "not answered for 40 s"),
+        (replace(with_turn(1, 0), silent_hosts={"h-1": 40}), "degraded", "not responded for 40 s"),
         (report(quota_bytes=100, state_bytes=79, object_bytes={}), "healthy", ""),
-        (report(quota_bytes=100, state_bytes=80, object_bytes={}), "degraded", "has 80 bytes"),
+        (report(quota_bytes=100, state_bytes=80, object_bytes={}), "degraded", "uses 80 bytes"),
         (report(quota_bytes=100, is_full=True), "degraded", "The island is full"),
         (report(memory_bytes=1000, free_memory_bytes=3000), "healthy", ""),
         (report(memory_bytes=1000, free_memory_bytes=2000), "degraded", "citizens use 3.0 kB"),
         (report(disk_bytes=1000, free_disk_bytes=200, storage_bytes=260), "healthy", ""),
-        (report(disk_bytes=1000, free_disk_bytes=199, storage_bytes=260), "degraded", "take 780"),
+        (report(disk_bytes=1000, free_disk_bytes=199, storage_bytes=260), "degraded", "use 780"),
         (report(disk_bytes=1000, free_disk_bytes=80, storage_bytes=10), "healthy", ""),
         (report(disk_bytes=1000, free_disk_bytes=79, storage_bytes=10), "degraded", "nearly full"),
         (report(storage_bytes=10**12), "healthy", ""),  # an older release
-        (report("bc"), "down", "The leader a does not answer"),
-        (report("a"), "down", "2 of the 3 voters do not answer"),
-        (report(stuck_s=6.0, stuck_method="M.m", stuck_object="m"), "down", "does not return"),
+        (report("bc"), "down", "The leader a is not responding"),
+        (report("a"), "down", "2 of 3 voters are not responding"),
+        (report(stuck_s=6.0, stuck_method="M.m", stuck_object="m"), "down", "has not returned"),
         (replace(report(), writes_held="writes wait"), "down", "The disks are full"),
-        (replace(report(), stalled_s=1.0), "healthy", "a leads"),
+        (replace(report(), stalled_s=1.0), "healthy", "a is the leader"),
         (replace(report(), stalled_s=9.0), "down", "none has been committed for 9 s"),
     ],
 )
@@ -120,8 +120,12 @@ def test_later_failures_are_aggregated_into_a_few_events() -> None:
     assert scene.show(with_failures(2_501), 50) + scene.show(report(""), 2) == []
     assert scene.show(with_failures(2_501), 10) == ["runs_failed"]
     text = scene.log.known.events[-1].text
-    assert "2,500 failures" in text and "2,501 in all" in text and "ValueError: declined" in text
-    assert "One run that is still failed is 'r'" in text, "an older one may have failed after it"
+    assert (
+        "2,500 run failures" in text and "2,501 in total" in text and "ValueError: declined" in text
+    )
+    assert "One of the remaining failed runs is 'r'" in text, (
+        "an older one may have failed after it"
+    )
     kinds = []
     for minute in range(120):
         scene.now += 59
@@ -204,7 +208,7 @@ def test_the_life_of_a_group_of_actors() -> None:
 
     assert show() == [], "a new coordinator finds them as they are"
     for _ in range(2):
-        hosts.on_lost("carts", "h-1", "its process ended")
+        hosts.on_lost("carts", "h-1", "its process exited")
     assert show() == [], "the store does not know yet"
     successor = [("h-2", 2, "node", 18, 128)]
     assert show(hosts=successor) == ["host_started", "actors_settled"]

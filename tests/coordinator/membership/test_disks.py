@@ -93,7 +93,7 @@ def test_the_reported_space_excludes_what_joining_citizens_need(room: dict[str, 
     checked = disks.Disks("/data", lambda: 0.0)
     checked.on_report(stored())
     assert not asyncio.run(checked.has_room("large", joining=2))
-    assert "the most that a node has is 5.0 GB" in checked.describe()
+    assert "no node has more than 5.0 GB" in checked.describe()
 
 
 def test_a_node_that_does_not_respond_is_tried(room: dict[str, int]) -> None:

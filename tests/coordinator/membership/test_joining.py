@@ -223,7 +223,7 @@ def test_a_slow_launch_is_reported_and_waited_for(monkeypatch: pytest.MonkeyPatc
         handle.introduce = SimpleNamespace(remote=introduce)  # type: ignore[attr-defined]
         introduction: object = await joining._await_launch(Member("b", handle))
         assert introduction == INTRODUCTION
-        assert shown[0].startswith("b has not been started for 0.01 s; ")
+        assert shown[0].startswith("b has not started after 0.01 s; ")
         assert joining.errors == []
         router.close()
 

@@ -106,9 +106,9 @@ def play(monkeypatch):
 @pytest.mark.parametrize(
     ("pace", "why"),
     [
-        ({"sync_s": 0.04}, "a sync of its disk takes 40 ms, and 1 ms at the others"),
-        ({"read_s": 0.04}, "a read from its disk takes 40 ms"),
-        ({"starved": 0.8, "sync_s": 0.04}, "it waits for a processor 80% of the time"),
+        ({"sync_s": 0.04}, "an fsync takes 40 ms, compared with 1 ms on the other replicas"),
+        ({"read_s": 0.04}, "a disk read takes 40 ms"),
+        ({"starved": 0.8, "sync_s": 0.04}, "it waits for a CPU 80% of the time"),
     ],
 )
 def test_a_slow_citizen_leaves_the_majority_and_stays_out(play, id, pace, why):
@@ -234,7 +234,7 @@ def test_writes_continue_without_a_citizen_whose_disk_hangs(play, id):
         hanging = asyncio.ensure_future(scene.hang(id, 10))
         assert await longest_write(scene.router, 4.0) < 3.5
         assert await longest_write(scene.router, 3.0) < 10 * CALL_S
-        assert scene.reported == {id: "its disk does not answer"}
+        assert scene.reported == {id: "its disk is not responding"}
         await hanging
         await asyncio.sleep(10.0)
         assert not scene.reported

@@ -68,11 +68,11 @@ def test_a_failover_under_load() -> None:
         narrator.on_death("a", "Ray said so")
         narrator.on_government(government("bc", "d", number=SECOND.number + 1))
         assert [event.text for event in (await scene.told()).values()] == [
-            "The leader a stopped answering: its connection was closed.",
-            "The voters elected b as leader, in place of a. No acknowledged write was lost.",
-            "Writes paused for 41 ms, the longest wait at the coordinator.",
+            "The leader a stopped responding: its connection was closed.",
+            "The voters elected b to replace a as leader. No acknowledged write was lost.",
+            "Writes paused for 41 ms (the longest wait at the coordinator).",
             "The former leader a died: Ray said so.",
-            "The new replica d has copied the state, and replaces a.",
+            "Replica d copied the state and joined, replacing a.",
         ]
 
     play(test)
@@ -178,11 +178,11 @@ def test_a_deputy_without_a_majority_leaves_the_events_to_the_coordinator() -> N
 def test_planned_changes_are_no_failures() -> None:
     async def test(scene: Scene) -> None:
         scene.narrator.on_government(government("ab", "c", "d"))
-        scene.narrator.leaving["a"] = "for the renewal"
+        scene.narrator.leaving["a"] = "as part of the renewal"
         scene.narrator.on_government(government("bc", "d", number=FIRST.number + 1))
         told = await scene.told()
         assert [*told] == ["handover", "left", "promoted"]
-        assert told["left"].text == "The replica a left the island, for the renewal."
+        assert told["left"].text == "Replica a left the island as part of the renewal."
 
     play(test)
 

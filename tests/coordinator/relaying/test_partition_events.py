@@ -66,7 +66,7 @@ def test_an_isolated_coordinator_s_outage_is_corrected_in_every_copy(is_successo
     kinds = [event.kind for event in citizen_copy.events]
     assert "down" not in kinds and {"quorum_lost", "degraded", "quorum_regained"} <= {*kinds}
     text = " ".join(f"{event.text} {event.title} {event.detail}" for event in citizen_copy.events)
-    assert "cut off" in text and "is down" not in text and "Writes wait" not in text
+    assert "cut off" in text and "is down" not in text and "are blocked" not in text
     mark = log.known.mark
     log.merge([*claims, deputy_served(500.0)])
     assert len(log.known.since(mark)) == 1, "a correction is final"

@@ -246,7 +246,7 @@ def test_a_class_that_cannot_be_loaded_replaces_nothing(
     """
     cart = deploy(1)["a"]
     outside.faults.add("library")
-    with pytest.raises(paxos_ray.InvalidClass, match=r"no such library.*earlier code goes on"):
+    with pytest.raises(paxos_ray.InvalidClass, match=r"no such library.*previous version keeps"):
         island.actors("carts", program(source).Cart)
     assert cart.version() == 1
     with pytest.raises(paxos_ray.InvalidClass, match="no such library"):

@@ -53,7 +53,7 @@ def test_calls_raise_until_a_host_has_started(island, missing):
         call.result(SOON_S)
     with pytest.raises(InvalidClass, match="no torch"):
         till.close(timeout_s=SOON_S)
-    with pytest.raises(InvalidClass, match=r"no torch$"):  # no earlier code goes on
+    with pytest.raises(InvalidClass, match=r"no torch$"):  # there is no previous version
         island.actors("tills", Till, attempts=3)
 
     missing.clear()

@@ -129,7 +129,7 @@ def test_calls_pass_messages_that_take_all_threads(few_threads, island, nodes, m
     until(lambda: [(h.running, h.ready) for h in nodes.activity().values()] == [(8, 12)])
     assert nodes["other"].add(timeout_s=30) == 1
     monkeypatch.setattr(activity, "STALL_S", 0)
-    until(lambda: any("all threads" in each.stall for each in nodes.activity().values()))
+    until(lambda: any("threads are busy" in each.stall for each in nodes.activity().values()))
 
 
 def test_large_results_arrive_in_bounded_responses(island, nodes, monkeypatch):

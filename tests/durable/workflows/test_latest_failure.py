@@ -25,7 +25,7 @@ def test_failures_are_ordered_by_when_they_happened(paxos_island):
     def check_latest(*keys):
         summary = orders._ask(Store.summary)
         ((_, _, alarm),) = alarms_of("shop", "orders", summary, share=1)
-        assert alarm.startswith(f"the run {keys[0]!r}")
+        assert alarm.startswith(f"run {keys[0]!r}")
         assert describe_latest_failure("orders", summary).startswith(repr(keys[0]))
         assert tuple(run.id for run in Viewer(paxos_island).latest_failures("orders", 2)) == keys
         top_row, *_ = _latest_rows(Viewer(paxos_island), [orders.status()], "failed")

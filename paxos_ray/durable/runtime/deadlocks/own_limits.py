@@ -44,11 +44,11 @@ class LimitDeadlockWatch:
         for (step, key), since in self._since.items():
             if real_time.monotonic() - since >= activity.STALL_S and not step.is_over:
                 return (
-                    f"the step {step.method} of the run {step.run_id!r} of "
-                    f"{decode_key(step.actor.key)!r} has a place under the limit "
-                    f"{step.step.options.limit!r}, and waits for the run of {decode_key(key)!r}, "
-                    "which is queued for that limit. If such steps fill it, none can end. Wait in "
-                    "a step without a limit. To go on now, raise it with `paxos-ray actors limit`"
+                    f"step {step.method} of run {step.run_id!r} of {decode_key(step.actor.key)!r} "
+                    f"holds a place under the limit {step.step.options.limit!r} while waiting for "
+                    f"the run of {decode_key(key)!r}, which is queued for the same limit. If such "
+                    "steps use up the limit, none can finish. Wait in a step that has no limit. To "
+                    "unblock them now, raise the limit with `paxos-ray actors limit`"
                 )
         return ""
 

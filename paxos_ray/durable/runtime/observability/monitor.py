@@ -74,20 +74,21 @@ def _stall_of(host: Host) -> str:
     scheduler = host.turns.scheduler
     long_ago = turns.now - activity.STALL_S
     if host.asked_at <= long_ago:
-        return f"the island has not answered a host for {turns.now - host.asked_at:.0f} s"
+        return f"the island has not responded to a host for {turns.now - host.asked_at:.0f} s"
     if scheduler.ready and scheduler.waited_s(turns.now) >= activity.STALL_S:
         old = [turn for turn in scheduler.running if turn.began <= long_ago]
         if 2 * len(old) > len(scheduler.running):
             return (
-                f"all threads of a host are taken, {len(old):,} of them by long turns such as "
+                f"all of a host's threads are busy, {len(old):,} of them with long turns such as "
                 f"{old[0].method}. Add hosts, cancel these turns, or set turn_timeout_s"
             )
     isolated = turns.isolation.turn
     to_isolate = len(turns.isolation.waiting)
     if isolated is not None and to_isolate and isolated.began <= long_ago:
         return (
-            f"turns whose hosts have died run one at a time, and {to_isolate:,} wait for "
-            f"{isolated.method} of {decode_key(isolated.actor.key)!r}. If that hangs, cancel it"
+            f"turns whose hosts died are retried one at a time, with {to_isolate:,} waiting for "
+            f"{isolated.method} of {decode_key(isolated.actor.key)!r}. If that turn is hung, "
+            "cancel it"
         )
     postponed_since = {turn.actor: turn.began for turn in scheduler.postponed} | _left_waiting(host)
     for actor, since in postponed_since.items():
@@ -95,14 +96,14 @@ def _stall_of(host: Host) -> str:
         if since <= long_ago and slot in turns.handovers and slot.running:
             first = next(iter(slot.running))
             return (
-                f"its slot moves to another host when {first.method} of "
-                f"{decode_key(first.actor.key)!r} has ended. If that hangs, cancel it"
+                f"a slot cannot move to another host until {first.method} of "
+                f"{decode_key(first.actor.key)!r} finishes. If that turn is hung, cancel it"
             )
     for actor, since in turns.failing.items():
         if since <= long_ago and actor.paused:
             return (
-                f"the message {actor.paused[0].method} to {decode_key(actor.key)!r} has been "
-                f"failing for {turns.now - since:.0f} s. Inspect that actor to see the error"
+                f"message {actor.paused[0].method} to {decode_key(actor.key)!r} has been failing "
+                f"for {turns.now - since:.0f} s. Inspect that actor to see the error"
             )
     return _stall_by_undo(host) or _stall_by_step(host) or _stall_by_long_step(host)
 
@@ -111,18 +112,17 @@ def _stall_by_undo(host: Host) -> str:
     for undo, earlier in host.turns.runs.steps.stopped.waiting_undos():
         if earlier.is_abandoned:
             return (
-                f"the undo {undo.method} of the run {undo.run_id!r} of "
-                f"{decode_key(undo.actor.key)!r} waits for a cancelled attempt at "
-                f"{earlier.method}, which has outlasted its grace_s. If that cannot do its work "
-                "any more, let the undo begin with `paxos-ray runs restart-step`"
+                f"undo {undo.method} of run {undo.run_id!r} of {decode_key(undo.actor.key)!r} is "
+                f"waiting for a cancelled attempt at {earlier.method}, which has exceeded its "
+                "grace_s. If that attempt can no longer take effect, start the undo with "
+                "`paxos-ray runs restart-step`"
             )
     for undo, since in host.turns.runs.steps.behind_callees.items():
         if host.turns.now - since >= undo.step.options.grace_s and (callee := undo.awaited_callee):
             return (
-                f"the undo {undo.method} of the run {undo.run_id!r} of "
-                f"{decode_key(undo.actor.key)!r} waits for {callee}, which an earlier step "
-                "stopped waiting for. Let that work finish or cancel it, or start the undo with "
-                "`paxos-ray runs restart-step`"
+                f"undo {undo.method} of run {undo.run_id!r} of {decode_key(undo.actor.key)!r} is "
+                f"waiting for {callee}, which an earlier step stopped waiting for. Let that work "
+                "finish or cancel it, or start the undo with `paxos-ray runs restart-step`"
             )
     return ""
 
@@ -136,10 +136,10 @@ def _stall_by_step(host: Host) -> str:
         if slot.steps and host.turns.now - handover.began >= activity.STALL_S:
             step = next(iter(slot.steps))
             return (
-                f"a slot moves to another host when the step {step.method} of the run "
-                f"{step.run_id!r} of {decode_key(step.actor.key)!r} has ended, or has run "
-                "for drain_s. If that hangs, use `paxos-ray runs restart-step` or `runs cancel`. "
-                "Nothing waits for a step with step.options(detached=True)"
+                f"a slot cannot move to another host until step {step.method} of run "
+                f"{step.run_id!r} of {decode_key(step.actor.key)!r} finishes or has run for "
+                "drain_s. If the step is hung, use `paxos-ray runs restart-step` or `runs cancel`. "
+                "Steps with step.options(detached=True) never delay a move"
             )
     return ""
 
@@ -149,11 +149,11 @@ def _stall_by_long_step(host: Host) -> str:
     if not long:
         return ""
     step = min(long, key=lambda each: each.began)
-    others = f", like {len(long) - 1:,} more" if len(long) > 1 else ""
+    others = f", along with {len(long) - 1:,} more" if len(long) > 1 else ""
     return (
-        f"the step {step.method} of the run {step.run_id!r} of {decode_key(step.actor.key)!r} is "
-        f"taking unusually long{others}: {host.turns.now - step.began:,.0f} s so far. If it hangs, "
-        "use `paxos-ray runs restart-step`. If it needs this time, give it a timeout_s"
+        f"step {step.method} of run {step.run_id!r} of {decode_key(step.actor.key)!r} is taking "
+        f"unusually long{others}: {host.turns.now - step.began:,.0f} s so far. If it is hung, use "
+        "`paxos-ray runs restart-step`. If it needs this much time, give it a timeout_s"
     )
 
 

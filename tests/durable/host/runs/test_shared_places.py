@@ -201,7 +201,7 @@ def test_an_alarm_names_parents_that_fill_the_limit(island, jobs, alarms, betwee
     chain(island, "a", *between, ("jobs", "b", False))
     assert alarms(after_s=29) == []
     (line,) = alarms()
-    assert "'r' of jobs['a'] has 'r' of jobs['b']" in line
+    assert "'r' of jobs['a'] has child 'r' of jobs['b']" in line
     assert "options(in_parents_place=True)" in line
     assert "`paxos-ray actors limit shop jobs max_runs --at-once N`" in line
     island.actors("jobs", max_runs=3)

@@ -61,7 +61,7 @@ def test_the_alarm_names_a_step_until_it_finishes(shop, monkeypatch):
     monkeypatch.setattr(step_times, "FACTOR", 1)
     run = shop["ann"].hang_after.options(run_id="r").start(2)
     outside.wait("charge")
-    assert "the step charge of the run 'r' of 'ann' is taking" in until(lambda: alarm_of(shop))
+    assert "step charge of run 'r' of 'ann' is taking" in until(lambda: alarm_of(shop))
     with monkeypatch.context() as patch:
         patch.setattr(activity, "STALL_S", 600)
         assert not alarm_of(shop)

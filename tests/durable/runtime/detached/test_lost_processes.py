@@ -177,7 +177,7 @@ def test_a_changed_checkpoint_clears_the_alarm_and_resets_the_count(local, job):
     assert not alarms(local)
     kill(local, run)
     (alarm,) = alarms(local)
-    assert alarm.startswith("the step train of the run 'r' of jobs['a'] has lost 3 processes")
+    assert alarm.startswith("step train of run 'r' of jobs['a'] has lost 3 processes")
     local.advance(HOUR_MS, hanging=train)
     allow(local, run, 1)
     assert not alarms(local)

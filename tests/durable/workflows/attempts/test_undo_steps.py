@@ -208,7 +208,7 @@ def test_an_undo_behind_a_hanging_thread_is_reported_and_can_be_let_go(island, g
     run = give_up(TIMEOUT)
     island.advance(60_000, hanging="book")
     (service,) = island._hosts._services.values()
-    assert "waits for a cancelled attempt at book" in str(service.activity())
+    assert "waiting for a cancelled attempt at book" in str(service.activity())
     assert run.restart_step("note")
     reaches(run, "failed")
     outside.release("hotel")
@@ -303,7 +303,7 @@ def test_a_detached_undo_waits_for_a_child(island, leave_child):
 def test_an_undo_behind_a_child_is_reported_and_can_be_let_go(island, leave_child):
     run, child = leave_child("result", "undo=True, grace_s=0.01")
     services = island._hosts._services.values()
-    text = f"waits for the run {child.id!r} of hotels['h']"
+    text = f"waiting for the run {child.id!r} of hotels['h']"
     until(lambda: any(text in str(each.activity()) for each in services))
     assert run.restart_step("note")
     reaches(run, "failed")
@@ -399,7 +399,7 @@ def test_undos_behind_the_child_of_a_process_are_let_go_together(island, leave_d
     then = "await step.options(undo=True)(note, 'refund')"
     run, child = leave_detached_child("result", "undo=True, grace_s=0.01", then)
     services = island._hosts._services.values()
-    text = f"waits for the run {child.id!r} of hotels['h']"
+    text = f"waiting for the run {child.id!r} of hotels['h']"
     until(lambda: any(text in str(each.activity()) for each in services))
     assert run.restart_step("note")
     reaches(run, "completed")

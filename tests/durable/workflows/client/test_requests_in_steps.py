@@ -330,7 +330,7 @@ def test_any_other_long_wait_raises_an_alarm_and_can_be_released(island, guests)
     request = f"a request to the run {parent.id!r} of guests['parent']"
     assert request in str(child.status().waits_for)
     services = island._hosts._services.values()
-    until(lambda: any(f"waits for {request}" in str(each.activity()) for each in services))
+    until(lambda: any(f"waiting for {request}" in str(each.activity()) for each in services))
     assert outside.notes == []
     assert child.restart_step("note")
     child.result(SOON_S)

@@ -172,7 +172,7 @@ def test_a_step_that_waits_for_its_own_limit_raises_an_alarm(
         ]
 
     (alarm,) = until(alarms)
-    assert f"await_child of the run {run.id!r} of 'a' has a place under the limit 'gpu'" in alarm
+    assert f"await_child of run {run.id!r} of 'a' holds a place under the limit 'gpu'" in alarm
     assert "below a', which is queued" in alarm
     island.actors("jobs", limits={"gpu": Limit(at_once=2)})
     run.result(SOON_S)
