@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from paxos_ray.client import blocking
 from paxos_ray.machines import Operation
 from paxos_ray.machines.values.sizes import memory_of
 from paxos_ray.procession.wakeup import Wakeup
@@ -120,7 +121,7 @@ class FlowControl:
             raise self._refusal("; in a coroutine, `await method.submit(…)` waits for capacity")
         wakeup = Wakeup()
         with self._queued(weight, wakeup.set):
-            wakeup.wait(patience_s)
+            blocking.wait(wakeup.wait, patience_s)
 
     async def wait_async(self, weight: int, patience_s: float | None) -> None:
         """Async version of `wait`. A cancelled call is not admitted."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import Any, Final, Generic, Self, TypeVar
 
+from paxos_ray.client import blocking
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
 from paxos_ray.client.steps import DefaultLimit, is_in_step
@@ -108,7 +109,7 @@ class LiveIterator(Generic[T]):
             event = threading.Event()
             with self._notifier.subscribed(event.set):
                 while (item := poll()) is EMPTY:
-                    if not event.wait(deadline.timeout_s()):
+                    if not blocking.wait(event.wait, deadline.timeout_s()):
                         raise self._timed_out(timeout_s)
                     end_daemon_thread()
                     event.clear()

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
+from paxos_ray.client import blocking
 from paxos_ray.client.flow_control import in_event_loop
 
 T = TypeVar("T")
@@ -66,7 +67,7 @@ async def suspend_daemon_task() -> None:
 def result_of(future: Future[T], limit_s: float | None = None) -> T:
     """Call `future.result`, then `end_daemon_thread`."""
     try:
-        return future.result(limit_s)
+        return blocking.result(future, limit_s)
     finally:
         end_daemon_thread()
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, Final, Generic, Self, TypeVar
 
-from paxos_ray.client import program_waits
+from paxos_ray.client import blocking, program_waits
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.program_end import end_daemon_thread, suspend_daemon_task
@@ -138,7 +138,8 @@ class Response(Generic[T], metaclass=_WithAdvice):
             try:
                 if program_waits.is_recording:
                     program_waits.note_response(self, wake)
-                woken = wakeup.wait(None if deadline is None else deadline.timeout_s())
+                left_s = None if deadline is None else deadline.timeout_s()
+                woken = blocking.wait(wakeup.wait, left_s)
                 if not woken and not self.done():
                     explain = self.explain_timeout
                     cause = explain(limit_s) if explain and limit_s else ""

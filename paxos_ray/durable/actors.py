@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future, wait
 from datetime import date
@@ -11,6 +10,7 @@ from functools import partial
 from sys import maxsize
 from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
 
+from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.live_iterator import limit_of
@@ -312,7 +312,7 @@ class Actors(Messages, Generic[T]):
                 return
             if deadline.expired:
                 raise TimedOut("a detached step has not confirmed the erasure: call erase again")
-            time.sleep(_FENCE_POLL_INTERVAL_S)
+            blocking.sleep(_FENCE_POLL_INTERVAL_S)
 
     def _erase_once(self, key: ActorKey, has_host: bool, deadline: Deadline) -> bool:
         """Remove all of an actor's current data and return whether the store removed any rows."""
@@ -773,7 +773,7 @@ class Actors(Messages, Generic[T]):
                     show(state)
                 if is_late and deadline.expired:
                     raise self._hosts_timed_out(state, running, hint)
-                time.sleep(delays.next_s())
+                blocking.sleep(delays.next_s())
 
     def _count_awaited_work(self, summary: Summary) -> tuple[int, int]:
         """Count the turns and steps running on hosts that have slots to hand over."""

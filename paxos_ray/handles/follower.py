@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Self
 
+from paxos_ray.client import blocking
 from paxos_ray.client.outages import timed_out
 from paxos_ray.wire.errors import EntryGone, IslandShutDown, Overloaded, TimedOut
 
@@ -89,9 +90,13 @@ class LocalView:
         Raises `TimedOut` with `timeout_message` after `limit_s` seconds. If an error ended the
         copy, raises that error.
         """
-        with follower.changed:
-            satisfied = follower.changed.wait_for(lambda: follower.ended or predicate(), limit_s)
-        if not satisfied:
+
+        def attempt(wait_s: float | None) -> bool:
+            with follower.changed:
+                outcome = follower.changed.wait_for(lambda: follower.ended or predicate(), wait_s)
+            return bool(outcome)
+
+        if not blocking.wait(attempt, limit_s):
             cause = "" if follower.last_error is None else f" ({follower.last_error})"
             raise timed_out(f"{timeout_message}{cause}")
         if follower.ended is not None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Iterator
 from typing import Any
 
+from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.client.large_values import CallDeadline, fetch, is_lost, is_stored, send
@@ -167,7 +167,7 @@ class LargeMap:
                     *(self, deadline.trouble),
                 )
             self._map.revision(timeout_s=deadline.left_s)  # raises an error if there is no majority
-            time.sleep(_RETRY_DELAY_S)
+            blocking.sleep(_RETRY_DELAY_S)
 
     def get(self, key: str, default: Any = None, *, timeout_s: Duration | None = None) -> Any:
         """Return a fresh copy of a key's value.
@@ -203,7 +203,7 @@ class LargeMap:
                     f"{self!r}: no reachable citizen has an intact copy of the value of {key!r}: "
                     "put it again, or delete the key"
                 )
-            time.sleep(_RETRY_DELAY_S)
+            blocking.sleep(_RETRY_DELAY_S)
 
     def _worker_may_have(self, content: Content, deadline: CallDeadline) -> bool:
         """Return whether a read may have failed only because this client's worker restarted."""

@@ -8,13 +8,13 @@ skips runs that others depend on. See `machines.actors.runs.dependencies`.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from sys import maxsize
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
+from paxos_ray.client import blocking
 from paxos_ray.client.progress import display
 from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.calling.large_values import RunName
@@ -266,7 +266,7 @@ class Bulk:
                 patience = Deadline(self._timeout_s)
                 backoff = Backoff(*_POLL_BACKOFF_S)
             else:
-                time.sleep(backoff.next_s())
+                blocking.sleep(backoff.next_s())
                 is_stalled = patience.left_s() < self._timeout_s * _STALLED_SHARE
         return list(pending.values())
 

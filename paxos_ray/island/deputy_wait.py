@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from typing import cast
 
+from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.core.government import Government
@@ -36,7 +36,7 @@ def await_deputy(client: Client, government: Government, launch_deadline: Deadli
                 report = failover.deputy.request(ReportDeputy()).wait(deadline.left_s())
                 if set(government.parliament) <= set(report.citizens):
                     return
-        time.sleep(RETRY_DELAY_S)
+        blocking.sleep(RETRY_DELAY_S)
     log.warning(
         "island %s: its deputy is still starting. Until it runs, losing the coordinator's node "
         "pauses the island for longer than usual",

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.government import Government
@@ -220,7 +221,7 @@ class Island(IslandActors):
                     "applied the log up to: "
                     + ", ".join(f"{c.id} {c.applied}" for c in status.citizens)
                 )
-            time.sleep(RETRY_DELAY_S)
+            blocking.sleep(RETRY_DELAY_S)
 
     def scale(
         self,
@@ -409,7 +410,7 @@ class Island(IslandActors):
                     f"island {self.name!r} did not raise its feature level in {timeout_s:g} s, "
                     "which requires all its citizens to respond"
                 )
-            time.sleep(RETRY_DELAY_S)
+            blocking.sleep(RETRY_DELAY_S)
         return level
 
     def recover(
@@ -566,7 +567,7 @@ class Island(IslandActors):
             while True:
                 with contextlib.suppress(TimedOut):
                     self._control.progress(Deadline(ATTEMPT_TIMEOUT_S))
-                time.sleep(_SERVE_POLL_INTERVAL_S)
+                blocking.sleep(_SERVE_POLL_INTERVAL_S)
 
     def shutdown(
         self, timeout_s: Duration = 30.0, *, archive: bool = True, progress: bool | None = None

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable
 
 import ray
 
+from paxos_ray.client import blocking
 from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, PING_TIMEOUT_S, RETRY_DELAY_S, Control
 from paxos_ray.island.progress import summary
@@ -60,7 +60,7 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
         restart_coordinator(control, deadline)
     except TimedOut as error:
         raise TimedOut(f"all citizens are renewed, but {error}") from None
-    time.sleep(_DEPUTY_RESTART_DELAY_S)
+    blocking.sleep(_DEPUTY_RESTART_DELAY_S)
     with contextlib.suppress(ValueError):  # the island is being shut down
         actor = named(DEPUTY, island)
         # Checked after the lookup, so the deputy is this island's even if another island takes
@@ -93,14 +93,14 @@ def restart_coordinator(
 def _await_successor(control: Control, old_pid: int, deadline: Deadline) -> None:
     """Wait until another process is the coordinator. Raises `TimedOut`."""
     while control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
-        time.sleep(RETRY_DELAY_S)
+        blocking.sleep(RETRY_DELAY_S)
 
 
 def _await_deputy(deputy: Peer) -> None:
     """Wait briefly for a restarted deputy, so that the renewal's outcome includes its release."""
     deadline = Deadline(ATTEMPT_TIMEOUT_S)
     while not deadline.expired:
-        time.sleep(_DRAIN_S)  # Ray kills the old process asynchronously
+        blocking.sleep(_DRAIN_S)  # Ray kills the old process asynchronously
         with contextlib.suppress(NoAnswer, ProcessLost):
             with contextlib.suppress(ProcessEnded, UpgradeNeeded):  # it will never report
                 deputy.request(ReportDeputy()).get(PING_TIMEOUT_S)
@@ -120,5 +120,5 @@ def _restart(relay: Peer) -> None:
     """Tell clients to leave this coordinator or deputy, then have Ray restart it."""
     with contextlib.suppress(CallFailed):
         relay.leave.remote().get(timeout=PING_TIMEOUT_S)
-        time.sleep(_DRAIN_S)
+        blocking.sleep(_DRAIN_S)
     call_ray(ray.kill, relay.actor, no_restart=False)

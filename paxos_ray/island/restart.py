@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 from collections.abc import Callable, Iterator, Sequence, Set
 from pathlib import Path
 
 import ray
 from ray.exceptions import RayError
 
+from paxos_ray.client import blocking
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.stored_files import (
@@ -109,7 +109,7 @@ def await_files(
         if plan is None and not may_create:
             if deadline.expired:
                 raise no_files_error(settings)
-            time.sleep(FILES_POLL_INTERVAL_S)
+            blocking.sleep(FILES_POLL_INTERVAL_S)
             continue
         if plan is None or plan.enough:
             check_secret(plan, credentials)
@@ -117,7 +117,7 @@ def await_files(
         damaged = {citizen_id_of(file.path) for file in plan.unusable if not file.used}
         if deadline.expired or damaged.issuperset(plan.missing):
             raise _missing_files_error(name, plan)
-        time.sleep(FILES_POLL_INTERVAL_S)
+        blocking.sleep(FILES_POLL_INTERVAL_S)
 
 
 def no_files_error(settings: Settings) -> MissingFiles:
@@ -239,7 +239,7 @@ def _find_damage(file: StoredCitizen) -> str | None:
             problem: str | None = ray.get(run_on_node(file.node, fault, file.path))
             if problem != USED:
                 return problem
-            time.sleep(FILES_POLL_INTERVAL_S)
+            blocking.sleep(FILES_POLL_INTERVAL_S)
     return None
 
 
@@ -270,4 +270,4 @@ def await_names_released(island: str, actors: Set[str]) -> None:
     """Wait up to `ENDING_S` for Ray to release the names of these killed actors."""
     deadline = Deadline(ENDING_S)
     while not actors.isdisjoint(names(island)) and not deadline.expired:
-        time.sleep(FILES_POLL_INTERVAL_S)
+        blocking.sleep(FILES_POLL_INTERVAL_S)

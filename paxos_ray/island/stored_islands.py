@@ -6,13 +6,13 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 from pathlib import Path
 from urllib.parse import unquote
 
+from paxos_ray.client import blocking
 from paxos_ray.client.progress import display
 from paxos_ray.coordinator.membership.nodes import living_nodes
 from paxos_ray.coordinator.membership.stored_files import (
@@ -196,7 +196,7 @@ def _find_files(
         used = any(file.used and not file.is_embedded for each in found.values() for file in each)
         if not used or deadline.expired:
             return found
-        time.sleep(FILES_POLL_INTERVAL_S)
+        blocking.sleep(FILES_POLL_INTERVAL_S)
 
 
 @contextlib.contextmanager

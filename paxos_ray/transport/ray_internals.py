@@ -16,6 +16,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cache, lru_cache, partial, update_wrapper, wraps
 from pathlib import Path
 from traceback import walk_stack
@@ -29,6 +30,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from paxos_ray.machines.pickling import by_value
 from paxos_ray.process_changes import replace
 from paxos_ray.retry import Deadline
+from paxos_ray.system import command_line, usable_cores
 from paxos_ray.wire.ray_versions import unsupported_ray, uses_private_ray
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.signing import root_of
@@ -252,6 +254,29 @@ def process_title() -> str:
     """
     raylet: Any = ray._raylet  # noqa: SLF001
     return str(raylet.getproctitle())
+
+
+@uses_private_ray("lend the CPUs of a waiting task", time.sleep)
+def block_in_ray(seconds: float) -> None:
+    """Spend this time inside `ray.wait`, waiting for an object that nothing will ever create.
+
+    Ray has no call that only marks a task as blocked.
+    """
+    reference: Any = ray.ObjectRef
+    ray.wait([reference.from_random()], timeout=seconds)
+
+
+@cache
+def node_cpus() -> float:
+    """Return the CPUs that this worker's node offers to Ray, or else the machine's cores.
+
+    The public API asks the head node, which may be down, so this reads the raylet's arguments.
+    """
+    with suppress(KeyError, ValueError, OSError):
+        arguments = command_line(int(os.environ["RAY_RAYLET_PID"]))
+        if found := re.search(r"--static_resource_list=(?:.*?,)?CPU,([\d.]+)", arguments):
+            return float(found[1])
+    return usable_cores()
 
 
 @uses_private_ray("probe a process whose interpreter is blocked", _skip)

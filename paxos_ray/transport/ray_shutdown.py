@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 import ray
 
 import paxos_ray.client.event_loop  # noqa: F401 - its exit handler must run after the one here
-from paxos_ray.client import program_end
+from paxos_ray.client import blocking, program_end
 from paxos_ray.client.program_end import end_daemon_thread
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_client
@@ -66,7 +66,7 @@ def wait(future: Future[T], timeout_s: float | None) -> T:
     try:
         if _left:
             raise shut_down()
-        return future.result(timeout_s)
+        return blocking.result(future, timeout_s)
     except RayNotInitialised:
         end_daemon_thread()
         raise

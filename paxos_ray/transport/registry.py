@@ -13,7 +13,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
-from paxos_ray.transport import ray_shutdown
+from paxos_ray.transport import ray_shutdown, task_waits
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import identified
 from paxos_ray.transport.older_releases import refuse_older_island
@@ -130,6 +130,7 @@ def _new_client(link: RayLink) -> Client:
 def _for_caller(present: Client) -> Client:
     if not in_worker() or when_actor_ends(ray_shutdown.leave):
         return present
+    task_waits.enable()
     with _lock:
         return present.reference_for_task()
 

@@ -51,6 +51,7 @@ class Coordinator:
 def island(coordinator: Coordinator, monkeypatch: pytest.MonkeyPatch) -> Island:
     monkeypatch.setattr(ray, "is_initialized", lambda: True)
     monkeypatch.setattr(module, "time", coordinator)
+    monkeypatch.setattr("paxos_ray.client.blocking.time", coordinator)
     monkeypatch.setattr(control, "time", coordinator)
     monkeypatch.setattr("paxos_ray.retry.real_time", coordinator)
     monkeypatch.setattr("paxos_ray.island.status.status_from_report", lambda _, survey: survey)

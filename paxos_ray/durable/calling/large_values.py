@@ -13,12 +13,12 @@ from __future__ import annotations
 import json
 import logging
 import pickle
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
+from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import in_event_loop
@@ -126,7 +126,7 @@ def read(client: Client, content: Content, limit_s: float | None = None) -> byte
             )
         if (error := client.closed_by) is not None:
             raise error
-        time.sleep(_RETRY_DELAY_S)
+        blocking.sleep(_RETRY_DELAY_S)
     return bytes(unpack_value(stored))
 
 
@@ -189,7 +189,7 @@ class Loan:
         try:
             with ending_on_error(self):
                 while not with_patience(lambda: untraced(self._store, packed, run), is_patient):
-                    time.sleep(_RETRY_DELAY_S)
+                    blocking.sleep(_RETRY_DELAY_S)
         except StorageError as error:
             why = f"{error.why}, so {subject} ({len(pickled):,} bytes) could not be stored"
             advice = "free up disk space, or delete runs or other values and wait a minute"
@@ -244,5 +244,5 @@ def with_patience(work: Callable[[], T], is_patient: bool = True) -> T:
     while is_patient:
         with suppress(TimedOut, OutcomeUnknown):
             return work()
-        time.sleep(_RETRY_DELAY_S)
+        blocking.sleep(_RETRY_DELAY_S)
     return work()

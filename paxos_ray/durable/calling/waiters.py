@@ -7,13 +7,12 @@ so `finish` can run it in the calling thread without an event loop.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from paxos_ray.client import feature_level
+from paxos_ray.client import blocking, feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import References
 from paxos_ray.client.live_iterator import limit_of
@@ -149,7 +148,7 @@ class Blocking(Waiter):
 
     async def sleep(self, seconds: float) -> None:
         """See `Waiter`."""
-        time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
+        blocking.sleep(seconds)
 
     async def lend(self, method: str, pickled: bytes) -> Loan:
         """See `Waiter`."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
+from paxos_ray.client import blocking
 from paxos_ray.client.outages import timed_out
 from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.workflows.reports import RunStatus, status_of
@@ -64,7 +64,7 @@ def move(
                 f"{moving[0].id!r} of {group}[{moving[0].key!r}]. Call again for the rest"
             )
         else:
-            time.sleep(POLL_INTERVAL_S)
+            blocking.sleep(POLL_INTERVAL_S)
         asked = moving + new
         moving = []
         answers = finish(waiter.ask(query_of(group, Store.run_versions, _names_of(asked))))

@@ -84,7 +84,7 @@ def test_each_wait_has_its_limit(waiter, run, client):
 
 def test_it_sleeps_and_resolves_references(waiter, run, client, monkeypatch):
     sleep = Mock()
-    monkeypatch.setattr(waiters, "time", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(waiters, "blocking", SimpleNamespace(sleep=sleep))
     monkeypatch.setattr(waiters, "asyncio", SimpleNamespace(sleep=AsyncMock(side_effect=sleep)))
     run(waiter.sleep(7))
     sleep.assert_called_once_with(7)

@@ -1,0 +1,48 @@
+"""The one way to block a caller's thread for an unknown time.
+
+A Ray task that blocks in an ordinary lock keeps its CPU and cannot be cancelled, so a worker that
+runs tasks replaces `wait` (see `transport.task_waits`). Always call it as `blocking.wait`.
+"""
+
+from __future__ import annotations
+
+import operator
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+Attempt = Callable[[float | None], bool]
+"""Waits up to the given seconds (None: forever), and returns whether the wait is over."""
+
+wait: Callable[[Attempt, float | None], bool] = operator.call
+"""Repeat an attempt until it returns True or the timeout expires, and return its last result."""
+
+
+def sleep(seconds: float) -> None:
+    """Pause between two attempts of a polling loop."""
+    wait(_pause, seconds)
+
+
+def result(future: Future[T], timeout_s: float | None) -> T:
+    """Return a future's result, like `Future.result`."""
+    if wait is operator.call:
+        return future.result(timeout_s)
+    wait(lambda limit_s: _finishes(future, limit_s), timeout_s)
+    return future.result(0)
+
+
+def _pause(seconds: float | None) -> bool:
+    assert seconds is not None
+    time.sleep(seconds)
+    return False
+
+
+def _finishes(future: Future[Any], limit_s: float | None) -> bool:
+    try:
+        future.exception(limit_s)
+    except TimeoutError:
+        return False
+    return True
