@@ -335,6 +335,18 @@ def peers(json: Json = None, rounds: int = 5, kills: int = 3) -> None:
 
 
 @app.command()
+def dead_holders(json: Json = None, kills: int = 5) -> None:
+    """Compare the time from killing a lock's holder to the next grant with etcd's.
+
+    To include etcd, run `apt-get install etcd-server etcd-client` and `pip install grpcio`.
+    """
+    from benchmarks.peers.dead_holders import measure
+
+    console = Console(file=sys.stdout)  # keeps printing while Ray's output is hidden
+    _finish(measure(console, kills), console, json)
+
+
+@app.command()
 def engines(json: Json = None, rounds: int = 3) -> None:
     """Compare workflow latency and throughput with Temporal and with DBOS on PostgreSQL.
 

@@ -76,6 +76,7 @@ TARGETS = {
         Target("objects.growth_pause_ms", "longest call while scaling up", "ms", 250, True),
         Target("counters.failover_ms", "leader killed → next increment, median", "ms", 45, True),
         Target("counters.coordinator_failover_ms", "coordinator killed, the same", "ms", 50, True),
+        Target("locks.dead_holder_ms", "a lock's holder killed → next grant", "ms", 2_000, True),
         Target("overload.rss_growth", "memory of any process, end ÷ after a third", "×", 1.1, True),
         Target("soak.growth", "a citizen's memory, end ÷ start", "×", 1.3, True),
         Target("reads.held_session_growth", "session reads, 5 citizens ÷ 1, rates", "×", 3, False),

@@ -19,7 +19,7 @@ import struct
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -505,6 +505,25 @@ def processes() -> dict[int, Process]:
     return result
 
 
+def process_view() -> str:
+    """Identify the list that `processes` returns here. Raises `OSError`.
+
+    A container has its own process IDs, and a user may not see the processes of other users.
+    """
+    namespace = os.readlink(PROC / "self/ns/pid") if LINUX else ""
+    return f"{boot_id()} {namespace} {os.geteuid()}"
+
+
+def may_have_children() -> bool:
+    """Return False if this process certainly has no children. Much faster than `processes`."""
+    if LINUX:
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        except ChildProcessError:
+            return False
+    return True
+
+
 def children_of_thread() -> list[str]:
     """Return the names of the processes that this thread started.
 
@@ -592,6 +611,29 @@ def mark_descendants(mark: int) -> None:
         os.environ[_MARK_VARIABLE] = str(mark)
 
 
+def own_mark() -> int | None:
+    """Return this process's mark, or None if it has none that other processes can read."""
+    if _marks_by_limit():
+        return marks_of([os.getpid()]).get(os.getpid())
+    mark = os.environ.get(_MARK_VARIABLE, "")
+    return int(mark) if mark.isdecimal() else None
+
+
+def marks_of(pids: Iterable[int]) -> dict[int, int]:
+    """Return the marks of the marked processes among `pids`, by process ID. Raises `OSError`."""
+    if _marks_by_limit():
+        pattern = r"^Max file locks +(\d+)"
+        texts = {pid: _limits_of(pid) for pid in pids}
+    else:
+        pattern = rf" {_MARK_VARIABLE}=(\d+)"
+        lines = _output("ps", "axeww", "-o", "pid=", "-o", "command=").split("\n")
+        rows = (line.strip().partition(" ") for line in lines)
+        commands = {int(pid): command for pid, _, command in rows if pid.isdecimal()}
+        texts = {pid: commands.get(pid, "") for pid in pids}
+    matches = {pid: re.search(pattern, text, re.MULTILINE) for pid, text in texts.items()}
+    return {pid: int(match[1]) for pid, match in matches.items() if match}
+
+
 def kill_marked(marks: range) -> None:
     """Kill the processes with these marks and their descendants, and wait for them to exit."""
     give_up_at = time.monotonic() + _KILL_TIMEOUT_S
@@ -656,18 +698,9 @@ def _marked_processes(marks: range) -> list[int]:
     """
     try:
         table = processes()
-        if _marks_by_limit():
-            pattern = r"^Max file locks +(\d+)"
-            texts = {pid: _limits_of(pid) for pid in table}
-        else:
-            pattern = rf" {_MARK_VARIABLE}=(\d+)"
-            lines = _output("ps", "axeww", "-o", "pid=", "-o", "command=").split("\n")
-            rows = (line.strip().partition(" ") for line in lines)
-            texts = {int(pid): command for pid, _, command in rows if pid.isdecimal()}
+        marked = {pid for pid, mark in marks_of(table).items() if mark in marks}
     except OSError:  # the system has no `ps`
         return []
-    matches = {pid: re.search(pattern, text, re.MULTILINE) for pid, text in texts.items()}
-    marked = {pid for pid, match in matches.items() if match and int(match[1]) in marks}
     return sorted(with_descendants(marked, table))
 
 

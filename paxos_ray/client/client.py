@@ -20,6 +20,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from paxos_ray import real_time
+from paxos_ray.client import blocking
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
@@ -375,7 +376,7 @@ class Client(IslandClient):
         """
         refuse_nested_call(self.island)
         self.link.check()
-        if not self.link.known.wait(IDENTIFY_TIMEOUT_S):
+        if not blocking.wait(self.link.known.wait, IDENTIFY_TIMEOUT_S):
             raise TimedOut(f"island {self.island!r}: none of its actors are responding")
         if isinstance(self._closed, IslandShutDown):
             raise self._closed.with_traceback(None)
@@ -548,9 +549,14 @@ class Client(IslandClient):
             self._retries.retry_overdue()
             self._adapt_to_network()
             self._end_with_task()
+            self._report_session()
         except Exception:  # calls would hang if the timer were not set again
             log.exception("island %s: unexpected error in the client; continuing", self.island)
         self._dispatch()
+
+    def _report_session(self) -> None:
+        session = self.session
+        self.link.report_session(None if session is None else session.name)
 
     def _adapt_to_network(self) -> None:
         is_distant = self.link.round_trip_s >= DISTANT_S
@@ -609,6 +615,7 @@ class Client(IslandClient):
         self._retries.no_quorum = 0
         if isinstance(answer, SessionOpened):
             self._calls.opened(call, answer.position, answer.lifetime_ms)
+            self._report_session()
             return
         session = self._calls.session
         self._calls.answered(call, answer)

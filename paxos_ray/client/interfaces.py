@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from threading import Event
 from typing import Any, Protocol
 
+from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv
 from paxos_ray.wire.large_values import Content
@@ -357,6 +358,12 @@ class Link(Protocol):
 
     def is_idle(self) -> bool:
         """Return whether this process is a worker that is between tasks."""
+
+    def report_session(self, session: Position | None) -> None:
+        """Tell the island which session to end if this process is a worker and dies.
+
+        Called on the event loop whenever the session or the relay may have changed.
+        """
 
     def pinned(self) -> Link:
         """Return a link that is tied to the current coordinator and ends when it exits."""

@@ -39,6 +39,7 @@ from paxos_ray.transport.ray_internals import (
     resource_usage,
 )
 from paxos_ray.transport.starter import create_actor
+from paxos_ray.transport.worker_process import process_tree
 from paxos_ray.wire.environments import layered, with_exact_values
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.labels import NODE_ID, checked_selector, selects
@@ -130,6 +131,7 @@ def _watch_descendants(credentials: Credentials, name: AttemptName) -> None:
         system.kill_marked(range(first_mark, mark))
     system.start_watcher(range(mark, mark + 1))
     system.mark_descendants(mark)
+    process_tree.cache_clear()  # an earlier task may have used an island
 
 
 async def _watch_node(node: str, actor: Any, drain: Callable[[float, bool], None]) -> None:

@@ -48,6 +48,8 @@ class LineServer:
         self.key = key or new_key()
         self.lines: set[ServedLine] = set()
         self.strangers: deque[ServedLine] = deque()
+        self.caller: ServedLine | None = None
+        """The line of the current call. A method must read it before it returns."""
         self._servers: list[asyncio.Server] = []
 
     async def listen(self, ip: str, ports: tuple[int, int] | None = None) -> LineAddress:
@@ -120,6 +122,7 @@ class ServedLine(LineEnd):
         self._received = b""
         self._frames = FrameReader()
         self._tls_socket: socket.socket | None = None
+        self.on_close: Callable[[], None] | None = None
 
     def start_tls(self, accepted: socket.socket, context: ssl.SSLContext) -> None:
         """Serve a connection that has not been read from yet, starting with the handshake."""
@@ -169,6 +172,8 @@ class ServedLine(LineEnd):
         self._server.lines.discard(self)
         if self in self._server.strangers:
             self._server.strangers.remove(self)
+        if self.on_close is not None:
+            self.on_close()
 
     # -- internals ----------------------------------------------------------------------------
 
@@ -217,6 +222,7 @@ class ServedLine(LineEnd):
     def _call(self, number: int, name: bytes, argument: bytes) -> None:
         respond = partial(self._respond, number)
         set_reply_version(self._version)
+        self._server.caller = self
         try:
             self._server.methods[name](argument, respond)
         except Exception as error:  # noqa: BLE001 - the error is sent to the caller

@@ -18,6 +18,7 @@ from paxos_ray.client.interfaces import (
     RemoteProcess,
     ValueStores,
 )
+from paxos_ray.core.position import Position
 from paxos_ray.local.server import Done, IslandServer
 from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.requests import REQUEST, Request
@@ -175,6 +176,10 @@ class LocalLink(Link):
     @override
     def is_idle(self) -> bool:
         return False
+
+    @override
+    def report_session(self, session: Position | None) -> None:
+        pass
 
     @override
     def pinned(self) -> LocalLink:

@@ -25,6 +25,9 @@ BYTES = frozenset({"write", "read", "receive", "exchange"})
 ECHO = "echo"
 """A no-op method that tests whether a line still works."""
 
+WATCH = "watch_session"
+"""A relay's method since 0.17. Its arguments are a session or None, and a `ProcessTree`."""
+
 Done = Callable[[Any, Exception | None], None]
 """A callback that receives a call's result or error."""
 

@@ -24,6 +24,7 @@ from paxos_ray.client.steps import (
     writes_of_task,
 )
 from paxos_ray.client.waiting_writes import WaitingWrites
+from paxos_ray.core.position import Position
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers
 from paxos_ray.transport.failover import Failover
@@ -42,7 +43,7 @@ from paxos_ray.transport.queries import Query, answer_of_deputy
 from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
 from paxos_ray.transport.ray_internals import NO_ACTOR, is_serializing_value
 from paxos_ray.transport.relay_lines import RelayLines
-from paxos_ray.transport.worker_process import current_task, is_idle
+from paxos_ray.transport.worker_process import current_task, is_idle, process_tree
 from paxos_ray.wire.errors import (
     IslandReplaced,
     IslandShutDown,
@@ -94,6 +95,7 @@ class RayLink(RayConnection):
             self.known.set()
         self._reopen = reopen
         self._citizen_peers = CitizenPeers() if citizens is None else citizens
+        process_tree()  # as early as possible, so that more of the subprocesses are marked
         self._relay_lines = RelayLines(lambda: self.failover, lambda: self.end() is None)
         self.value_stores = RayValueStores(self.query, self.citizen)
         self.hosts = RayHosts(island, lambda: self.coordinator, self.query, reopen)
@@ -131,6 +133,10 @@ class RayLink(RayConnection):
         finally:
             self._citizen_peers.close()
             self.hosts.close()
+
+    def report_session(self, session: Position | None) -> None:
+        """See `Link.report_session`."""
+        self._relay_lines.report_session(session)
 
     def pinned(self) -> RayLink:
         """Return a link that is tied to the current coordinator and shares the citizen lines."""

@@ -16,13 +16,15 @@ from typing import Any
 from typing_extensions import override
 
 from paxos_ray.client.interfaces import ProcessEnded
+from paxos_ray.core.position import Position
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport.failover import Failover
-from paxos_ray.transport.line_rpc import send_echo
+from paxos_ray.transport.line_rpc import WATCH, call_by_line, send_echo
 from paxos_ray.transport.peer import LinePolicy, Peer, forward_outcome, try_connect
 from paxos_ray.transport.probes import RelayNodeProbe
 from paxos_ray.transport.rpc import translate_error
+from paxos_ray.transport.worker_process import process_tree
 from paxos_ray.wire.reports import DeputyReport, Progress
 from paxos_ray.wire.requests import ReportDeputy
 
@@ -68,6 +70,9 @@ class RelayLines:
         self.node_probe = RelayNodeProbe()
         self._checked_at = float("-inf")
         self._deputy_found = asyncio.Event()
+        self.session: Position | None = None
+        """The argument of the last `report_session` call."""
+        self._reported: dict[Line, Position] = {}
 
     async def keep(self, on_lost: Callable[[], None]) -> None:
         """Keep both lines open. Calls `on_lost` when the coordinator appears to have exited."""
@@ -128,6 +133,24 @@ class RelayLines:
             except ProcessEnded:
                 self._failover().on_deputy_ended(deputy)
                 await asyncio.sleep(backoff.next_s())
+
+    def report_session(self, session: Position | None) -> None:
+        """Have the current relay, and no other, watch this session. See `dead_clients`."""
+        tree = process_tree()
+        if tree is None:
+            return
+        self.session = session
+        relay = self._failover().relay
+        wanted: dict[Line, Position] = {}
+        if session is not None and relay.line is not None and WATCH in relay.line.methods:
+            wanted[relay.line] = session
+        if wanted == self._reported:
+            return
+        for line in self._reported | wanted:
+            if not line.closed.done():
+                arguments = tuple(wanted[line]) if line in wanted else None, tuple(tree)
+                call_by_line(line, relay.credentials, WATCH, arguments, lambda *_: None)
+        self._reported = wanted
 
     def in_use(self, relay: Peer) -> bool:
         """Return whether `relay` is still the client's coordinator or deputy."""
@@ -207,6 +230,7 @@ class _RelayLinePolicy(LinePolicy):
 
     @override
     async def supervise(self, line: Line) -> None:
+        self.lines.report_session(self.lines.session)
         await self.lines.node_probe.measure(line)
         await line.closed
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Callable
+from functools import cache
 
 import ray
 
+from paxos_ray.transport.process_exits import ProcessTree, own_tree
 from paxos_ray.transport.ray_internals import current_actor, process_title
 
 _WORKER = "ray::"
@@ -29,6 +31,12 @@ def is_idle() -> bool:
 def current_task() -> object:
     """Return the ID of the task running in this thread, or None outside a worker."""
     return ray.get_runtime_context().get_task_id() if in_worker() else None
+
+
+@cache
+def process_tree() -> ProcessTree | None:
+    """Describe this worker so that others can confirm its exit, or return None in a driver."""
+    return own_tree(ray.get_runtime_context().get_node_id()) if in_worker() else None
 
 
 def when_actor_ends(callback: Callable[[], object]) -> bool:

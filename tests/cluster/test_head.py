@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 
 import pytest
 
 from paxos_ray import CitizenStatus
-from tests.cluster import storage, work
+from paxos_ray.transport.task_waits import WARN_AFTER_S
+from tests.cluster import storage, task_work, work
 from tests.cluster.client import Client
 from tests.cluster.conftest import MUST
 from tests.cluster.nodes import HEAD, Cluster
@@ -71,3 +73,13 @@ def test_an_island_outlives_the_head_and_replaces_citizens_once_it_is_back(
     near.call(work.progress, name)
     assert near.call(work.end_load, name) > 0
     assert len(newcomer.call(work.digests, name)) == 1
+
+
+def test_waiting_tasks_finish_while_the_head_is_down(
+    nodes: Cluster, near: Client, name: str
+) -> None:
+    near.call(work.launch, name, 3)
+    count = near.call(task_work.start_consumers, name)
+    nodes.kill(HEAD)
+    time.sleep(WARN_AFTER_S + 2)  # a task that cannot lend now asks the head about pending tasks
+    assert near.call(task_work.feed_consumers) == list(range(count))

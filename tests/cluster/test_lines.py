@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from paxos_ray import IslandStatus
-from tests.cluster import work
+from tests.cluster import task_work, work
 from tests.cluster.client import Client
 from tests.cluster.nodes import HEAD, Cluster
 
@@ -67,3 +67,9 @@ def test_only_the_lines_are_left(before: IslandStatus, nodes: Cluster, user: Cli
     assert after.citizens[0].id == leader, "that costs no election"
     assert HEAD not in (machine, other)
     assert len(user.call(work.digests, NAME)) == 1
+
+
+def test_a_killed_holder_loses_its_lock_on_any_node(user: Client, name: str) -> None:
+    status = user.call(work.launch, name, 3, session_ms=3_600_000)
+    for citizen in status.citizens:
+        user.call(task_work.hand_over_from_killed_actor, name, citizen.node_id)

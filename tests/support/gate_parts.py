@@ -31,6 +31,7 @@ PARTS = {
         "cli/test_help.py",
         "cli/ui/test_actions.py",
         "cli/ui/test_overview.py",
+        "coordinator/relaying/test_dead_clients.py::test_a_killed_actor_loses_its_lock",
         "durable/checking/test_run_check.py",
         "durable/code/test_migrations.py",
         "durable/test_call_budgets.py",
@@ -65,12 +66,15 @@ PARTS = {
         "island/test_singleton.py::test_there_is_one_and_another_takes_its_place",
         "island/test_stored.py::test_a_leader_that_loses_its_file_is_replaced",
         "island/test_survival.py",
+        "transport/test_task_waits.py::test_a_cancelled_task_leaves_the_wait_queue",
+        "transport/test_task_waits.py::test_waiting_tasks_let_their_producer_start[take]",
     ],
     # Corner cases and long generated tests of features that the default gate covers elsewhere.
     "thorough": [
         "citizen",
         "cli",
         "cli/ui/test_actions.py::test_all_actions_on_ray",
+        "coordinator/relaying/test_dead_clients.py",
         "durable",
         "embedding",
         "handles",
@@ -83,6 +87,7 @@ PARTS = {
         "test_benchmarks.py",
         "test_user_pages.py::test_islands_that_come_back[backups]",
         "testing/determinism/test_twice.py",
+        "transport/test_task_waits.py",
     ],
     # These run in the background, where they may get almost no CPU time for minutes, so they must
     # not have timeouts.

@@ -19,6 +19,7 @@ import ray
 from ray.exceptions import RayError
 from typing_extensions import override
 
+from paxos_ray.coordinator.relaying.dead_clients import DeadClients
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
 from paxos_ray.coordinator.relaying.leader_queue import ResultCallback, ResultSink
@@ -26,7 +27,7 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.lines.line import Line, connect
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.retry import Backoff
-from paxos_ray.transport.line_rpc import line_methods
+from paxos_ray.transport.line_rpc import WATCH, line_methods
 from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, LinePolicy
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import NotAdmitted
@@ -120,7 +121,14 @@ def client_server(
     def read(queries: bytes, respond: Respond) -> None:
         submit(messages.READ, queries, ResultCallback(respond))
 
-    return LineServer(line_methods(credentials, {"write": write, "read": read, **others}))
+    def watch(session: tuple[int, int] | None, tree: tuple[Any, ...]) -> None:
+        assert server.caller is not None
+        dead_clients.watch(server.caller, session, tree)
+
+    dead_clients = DeadClients(submit)
+    methods: dict[str, Callable[..., Any]] = {"write": write, "read": read, WATCH: watch, **others}
+    server = LineServer(line_methods(credentials, methods))
+    return server
 
 
 async def accept_lines(server: LineServer, settings: Settings) -> LineAddress | None:

@@ -1,0 +1,145 @@
+"""The session of a Ray task or actor ends when its process and all its subprocesses have exited."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import time
+
+import pytest
+import ray
+
+import paxos_ray
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.coordinator.relaying import dead_clients
+from paxos_ray.transport.process_exits import EXIT_TIMEOUT_S
+from paxos_ray.transport.ray_calls import named
+from paxos_ray.transport.worker_process import process_tree
+from paxos_ray.wire.settings import COORDINATOR
+from tests.support.soon import SOON_S, until
+from tests.support.suspend import suspend
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
+
+NAME = "dead-clients"
+
+
+@pytest.fixture(scope="module")
+def island(cluster):
+    """An island whose sessions never expire during a test."""
+    island = paxos_ray.launch(NAME, session_ms=3_600_000)
+    yield island
+    island.shutdown()
+
+
+@ray.remote(num_cpus=0)
+class Holder:
+    def acquire(self, lock):
+        self.island = paxos_ray.attach(NAME)
+        self.island.lock(lock).acquire()
+        self.await_report()
+        return os.getpid()
+
+    def await_report(self):
+        """Wait until the relay has processed the report of this session."""
+        until(lambda: any(not line.closed.done() for line in self.lines._reported))
+        self.island.counter("after the report").increment()
+
+    @property
+    def lines(self):
+        return self.island._client.link._relay_lines
+
+    def close_line(self):
+        shared_loop().call_soon_threadsafe(self.island._client.link.relay.line.close)
+
+    def start(self, command, **options):
+        """Run a shell command that prints the ID of a process, and return that ID."""
+        self.child = subprocess.Popen(command, shell=True, stdout=subprocess.PIPE, **options)
+        return int(self.child.stdout.readline())
+
+    def tree(self):
+        return tuple(process_tree())
+
+
+def call(method, *arguments, **options):
+    return ray.get(method.remote(*arguments, **options), timeout=SOON_S)
+
+
+def test_a_killed_actor_loses_its_lock(island):
+    holder = Holder.remote()
+    call(holder.acquire, "killed")
+    ray.kill(holder)
+    island.lock("killed").acquire(timeout_s=SOON_S)
+
+
+@ray.remote(num_cpus=0, max_retries=1)
+def take_and_crash_once(queue, attempts):
+    with queue.taking() as job:
+        if attempts.increment() == 1:
+            os._exit(1)
+        return job.value
+
+
+def test_the_retry_of_a_crashed_task_gets_its_queue_item(island):
+    queue = island.queue("crashes")
+    queue.put("item")
+    assert call(take_and_crash_once, queue, island.counter("attempts")) == "item"
+
+
+def test_a_restarted_actor_keeps_its_new_session(island):
+    holder = Holder.options(max_restarts=1, max_task_retries=-1).remote()
+    first = call(holder.acquire, "restarted")
+    os.kill(first, signal.SIGKILL)
+    assert call(holder.acquire, "restarted") != first
+    time.sleep(EXIT_TIMEOUT_S)
+    assert island.lock("restarted").holder() is not None
+
+
+def test_a_restarted_coordinator_watches_the_existing_sessions(island):
+    holder = Holder.remote()
+    call(holder.acquire, "older")
+    coordinator = named(COORDINATOR, NAME)
+    pid = island.status().coordinator.pid
+    ray.kill(coordinator, no_restart=False)
+    until(lambda: island.status(timeout_s=SOON_S).coordinator.pid not in (pid, None))
+    call(holder.await_report)
+    ray.kill(holder)
+    island.lock("older").acquire(timeout_s=SOON_S)
+
+
+def test_locks_stay_while_the_holder_or_a_subprocess_may_be_running(island):
+    cases = "disconnected", "paused", "daemon", "earlier child", "finished child"
+    holders = {case: Holder.remote() for case in cases}
+    survivors = [
+        call(holders["earlier child"].start, "echo $$; exec sleep 600", start_new_session=True)
+    ]
+    pids = {case: call(holder.acquire, case) for case, holder in holders.items()}
+    try:
+        survivors.append(call(holders["daemon"].start, "setsid env -i sleep 600 & echo $!"))
+        call(holders["finished child"].start, "echo $$")
+        call(holders["disconnected"].close_line)
+        call(holders["paused"].close_line)
+        suspend(pids["paused"])
+        for case in "daemon", "earlier child", "finished child":
+            os.kill(pids[case], signal.SIGKILL)
+        island.lock("finished child").acquire(timeout_s=SOON_S)
+        time.sleep(dead_clients.WATCH_S + 2 * EXIT_TIMEOUT_S)
+        assert [case for case in cases if island.lock(case).holder() is None] == []
+    finally:
+        for pid in *survivors, pids["paused"]:
+            os.kill(pid, signal.SIGKILL)
+
+
+def test_another_node_is_checked_by_a_task():
+    alive, dead = Holder.remote(), Holder.remote()
+    trees = [call(alive.tree), call(dead.tree)]
+    node, _, pids, mark = trees[1]
+    in_container = node, "another view", pids, mark
+    ray.kill(dead)
+
+    def check():
+        return asyncio.run(dead_clients._await_exits_in_task(node, [*trees, in_container]))
+
+    assert until(lambda: any(exits := check()) and exits) == [False, True, False]
