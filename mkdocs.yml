@@ -102,6 +102,7 @@ nav:
       - async.md
       - testing-applications.md
       - your-process.md
+      - legislator.md
       - errors.md
       - API reference:
           - api/index.md
@@ -120,6 +121,7 @@ nav:
           - api/recovery.md
           - api/errors.md
           - api/settings.md
+          - api/core.md
           - api/procession.md
   - Operations:
       - deployment.md

@@ -49,6 +49,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.client.streams.event_buffer import Change as Change
     from paxos_ray.core.government import Citizen as Citizen
     from paxos_ray.core.government import Government as Government
+    from paxos_ray.core.legislator import Legislator as Legislator
     from paxos_ray.core.position import Position as Position
     from paxos_ray.core.position import Promise as Promise
     from paxos_ray.durable.activity import HostActivity as HostActivity
@@ -248,6 +249,7 @@ _EXPORTS = {
     "client.response": ["Response"],
     "client.streams.event_buffer": ["Change"],
     "core.government": ["Citizen", "Government"],
+    "core.legislator": ["Legislator"],
     "core.position": ["Position", "Promise"],
     "durable.activity": ["HostActivity", "MethodStats", "RunningTurn"],
     "durable.actors": ["Actors"],

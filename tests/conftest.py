@@ -52,6 +52,7 @@ pytest.register_assert_rewrite(
     "tests.citizen.only_voter",
     "tests.cluster.commands",
     "tests.core.busy_island",
+    "tests.core.guide_island",
     "tests.durable.checking.programs",
     "tests.durable.snapshots",
     "tests.handles.scripted_island",

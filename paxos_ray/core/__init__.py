@@ -16,6 +16,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.core.legislator import Legislator as Legislator
     from paxos_ray.core.log import Entry as Entry
     from paxos_ray.core.messages import Envelope as Envelope
+    from paxos_ray.core.messages import Kept as Kept
     from paxos_ray.core.messages import Outcome as Outcome
     from paxos_ray.core.messages import Pulse as Pulse
     from paxos_ray.core.messages import Receipt as Receipt
@@ -26,7 +27,7 @@ _EXPORTS = {
     "government": ["Citizen", "Government"],
     "legislator": ["Legislator"],
     "log": ["Entry"],
-    "messages": ["Envelope", "Outcome", "Pulse", "Receipt", "Reply", "Request"],
+    "messages": ["Envelope", "Kept", "Outcome", "Pulse", "Receipt", "Reply", "Request"],
     "promise": ["Ballot", "Position", "Promise"],
 }
 

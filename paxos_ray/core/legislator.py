@@ -36,7 +36,11 @@ Government.model_rebuild()
 
 
 class Legislator(LegislatorView):
-    """One citizen's Multi-Paxos state machine.
+    """One citizen's Multi-Paxos state machine, with no network, disk, clock or threads.
+
+    Start it with `bootstrap`, `join` or `resume`. Then deliver the pulses from `outbox`, pass
+    incoming requests to `receive` and replies to `sent`, and call `tick` for the timers. `now` is
+    always the current time in whole milliseconds. The class is not thread-safe.
 
     Args:
         id: This citizen's ID.
@@ -54,8 +58,8 @@ class Legislator(LegislatorView):
         catch_up_bytes: The size limit for the catch-up entries in a message.
         queue_bytes: The leader rejects proposals while its queue weighs at least this much.
         log_bytes: The leader rejects proposals while its untrimmed log weighs at least this much.
-        max_stretch: The maximum factor by which timeouts grow while messages are large or slow. See
-            `patience`.
+        max_stretch: The maximum factor by which timeouts grow while messages are large or slow. By
+            default, timeouts are fixed.
         absence_bytes: The log is retained for an unreachable voter until it weighs this much.
         newcomer_timeout: How long a new citizen that does not have the state yet may be silent
             before it is removed, in ms. Applies only if it is longer than `timeout`.
@@ -137,8 +141,8 @@ class Legislator(LegislatorView):
     ) -> None:
         """Found a new island from what remains of an earlier one.
 
-        The first government contains only this citizen. See `retirement`. Raises the same
-        exceptions as `bootstrap`.
+        The first government contains only this citizen. This is disaster recovery, which can lose
+        acknowledged entries. Raises the same exceptions as `bootstrap`.
 
         Args:
             now: The current time, in ms.
@@ -196,8 +200,8 @@ class Legislator(LegislatorView):
     def resume(self, now: int, kept: Kept) -> None:
         """Restore this citizen from its persisted state after a process restart.
 
-        `kept` must contain everything that the citizen has accepted, promised and committed. See
-        `paxos_ray.storage`.
+        `kept` must contain everything that the citizen has accepted, promised and committed. From
+        then on, call `stored` after each save, or the island cannot trim its log.
 
         Raises:
             AlreadyFounded: This Legislator already belongs to an island.
@@ -243,6 +247,8 @@ class Legislator(LegislatorView):
     def acclimate(self, now: int) -> None:
         """Report that this citizen now has the application state.
 
+        Apply the log up to its end first, because this call may trim it.
+
         Raises:
             NotFounded: This Legislator does not belong to an island.
         """
@@ -287,8 +293,8 @@ class Legislator(LegislatorView):
     def enqueue(self, now: int, republic: Republic, body: Any) -> Receipt:
         """Propose an entry. Only the leader accepts this call.
 
-        While its queue or log is full, the leader rejects the proposal, and the receipt's `why` is
-        one of `messages.THROTTLED`.
+        While its queue or log is full, the leader rejects the proposal and names itself as the
+        receipt's `leader`. Back off and retry.
 
         Raises:
             InvalidArgument: `body` is a government.
@@ -321,6 +327,7 @@ class Legislator(LegislatorView):
         """Return the next pulse to send as of the last `now`, or None.
 
         The pulse is either new or a retransmission of one that has gone unanswered for a while.
+        This call can promise, accept and commit, so save its changes before you send the pulse.
         """
         state = self._state
         state.top_before_call = state.log.top

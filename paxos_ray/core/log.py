@@ -47,16 +47,21 @@ def heft(body: object) -> int:
 
 
 class Log:
-    """The entries from `first` to `top`, and the government in effect at `first`.
+    """The committed entries from `first` to `top`. Only the Legislator may modify the log.
 
-    The entries are published on `queue`, which other code can follow, listen to and set alarms on.
-    The log's own consumer is positioned at `first` and trims the queue.
+    Use `after` to read new entries, or iterate over the log to read all that it retains.
 
-    A list holds the same entries for lookup by position: entry `g/e` is e slots after `g/0`.
-    `since` and `after` return slices of this list, so the queue allocates nodes only if it has
-    another consumer. Appending, lookup and trimming take constant time per entry.
+    Attributes:
+        base: The government in effect at `first`, or None if the log is empty.
+        top: The position of the last entry, or `Position(0, 0)` if the log is empty.
     """
 
+    # The entries are published on `queue`, which other code can follow, listen to and set alarms
+    # on. The log's own consumer is positioned at `first` and trims the queue.
+    #
+    # A list holds the same entries for lookup by position: entry `g/e` is e slots after `g/0`.
+    # `since` and `after` return slices of this list, so the queue allocates nodes only if it has
+    # another consumer. Appending, lookup and trimming take constant time per entry.
     __slots__ = (
         *("_consumer", "_entries", "_head", "_hefts", "_offset", "_origins"),
         *("base", "queue", "top"),
@@ -151,7 +156,10 @@ class Log:
 
     @takes_promise
     def after(self, position: Position) -> Sequence[Entry] | None:
-        """Return all entries after `position`, or None in the same cases as `since`."""
+        """Return all entries after `position`.
+
+        Returns None if any of them have been trimmed or the log does not reach `position` yet.
+        """
         if position == self.top:
             return ()
         index = self._index(position)

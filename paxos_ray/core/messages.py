@@ -47,8 +47,12 @@ class Kept(NamedTuple):
     """The persisted state that a citizen reads when its process restarts.
 
     Attributes:
+        republic: The cluster ID.
+        cookie: The citizen's incarnation ID.
         start: The government in effect at the first of `entries`.
-        entries: The tail of the committed log.
+        entries: The tail of the committed log, reaching back at least to `Log.first`.
+        promised: The citizen's `Legislator.promised`.
+        register: The citizen's `Legislator.register`.
         stateful: Whether the citizen has the application state.
         starts: How many times the process has restarted.
     """
@@ -211,7 +215,14 @@ THROTTLED = (QUEUE_FULL, LOG_FULL)
 
 
 class Receipt(NamedTuple):
-    """The result of a call: a `ticket` if accepted, or else the reason and the `leader`."""
+    """The immediate result of `enqueue`, `confirm`, `embark` or `emigrate`.
+
+    Attributes:
+        accepted: Whether the leader took the request. If not, the call had no effect.
+        ticket: The number that identifies the request's `Outcome`, or None if it was rejected.
+        leader: The leader's ID, as far as this citizen knows.
+        why: The reason for a rejection or a delay.
+    """
 
     accepted: bool
     ticket: int | None
@@ -223,7 +234,8 @@ class Receipt(NamedTuple):
 class Outcome(NamedTuple):
     """The outcome of a ticket.
 
-    `position` is where the entry was committed or the read was confirmed. None means `retry`.
+    `position` is where the entry was committed or the read was confirmed. None means *retry*: the
+    citizen stopped leading, and the request may or may not have taken effect.
     """
 
     ticket: int
