@@ -1,7 +1,8 @@
-"""A counter that survives a failure: three replicas hold it, and one of them is killed."""
+"""A counter that stays exact while its leader is killed and its island grows and shrinks."""
 
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import ray
 
@@ -22,5 +23,15 @@ print(
     f"killed the leader {leader.id}; one more ship:", ships.increment.remote(1).result(timeout_s=30)
 )
 print("now", island.government().leader, "is the leader, and the count is", ships.value())
+
+expected = ships.value()
+with ThreadPoolExecutor() as background:
+    for size in (5, 3):
+        scaling = background.submit(island.scale, size)
+        while not scaling.done():
+            ships.increment(1)
+            expected += 1
+        citizens = len(scaling.result().citizens)
+        print(f"scaled to {citizens} citizens; the count is {ships.value()} (expected {expected})")
 
 island.shutdown()

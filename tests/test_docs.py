@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "paxos_ray"
 PAGES = {
     str(page.relative_to(ROOT)): page.read_text()
-    for pattern in ("README.md", "CONTRIBUTING.md", "docs/**/*.md", "tests/*/README.md")
+    for pattern in ("*.md", "docs/**/*.md", "examples/README.md", "tests/*/README.md")
     for page in sorted(ROOT.glob(pattern))
 }
 ARCHITECTURE = PAGES["docs/architecture.md"]
@@ -87,6 +87,12 @@ def test_every_path_and_module_that_a_page_names_exists(page: str) -> None:
 def test_every_link_leads_to_a_file_or_a_heading(page: str) -> None:
     links = re.findall(r"\]\((?!https?:)([^)]+)\)", PAGES[page])
     assert [link for link in links if not leads_somewhere(page, link)] == []
+
+
+def test_the_index_of_examples_lists_every_example() -> None:
+    linked = re.findall(r"\]\(([\w.]+)\)", PAGES["examples/README.md"])
+    examples = {path.name for path in (ROOT / "examples").glob("[a-z]*")}
+    assert sorted(linked) == sorted(examples)
 
 
 def test_the_architecture_lists_all_layers_in_order_with_their_rooms() -> None:

@@ -51,6 +51,15 @@ def test_replicated_counters() -> None:
     )
     assert found is not None, out
     assert found[1] != found[2]
+    scaled = re.findall(r"scaled to (\d) citizens; the count is (\d+) \(expected \2\)", out)
+    assert [citizens for citizens, _ in scaled] == ["5", "3"], out
+    assert 1002 < int(scaled[0][1]) < int(scaled[1][1])
+
+
+def test_miniature_island() -> None:
+    out = run("miniature_island.py")
+    assert "three citizens: {'a': 0, 'b': 0, 'c': 0}\n" in out
+    assert "four citizens: {'a': 40, 'b': 40, 'c': 40, 'd': 40}\n" in out
 
 
 def test_word_count(tmp_path: Path) -> None:

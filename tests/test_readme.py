@@ -24,7 +24,7 @@ def blocks(language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
 
 
-ORDER, COUNTER = programs("README.md")
+COUNTER, ORDER = programs("README.md")
 EMBEDDED, ON_RAY = blocks("console")
 COMMANDS = (
     "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/paxos-ray demo",
@@ -78,7 +78,8 @@ def test_the_changed_program_survives_its_leader_on_ray(tmp_path: Path) -> None:
 def test_the_counter_prints_what_its_comments_say(tmp_path: Path) -> None:
     """Run the program in a separate process, on the Ray that the tests share."""
     path = tmp_path / "program.py"
-    path.write_text(COUNTER)
+    assert 'ray.init("local")' in COUNTER, "on a cluster, the leader may be on another machine"
+    path.write_text(COUNTER.replace('ray.init("local")', "ray.init()"))
     address = ray.get_runtime_context().gcs_address
     ran = subprocess.run(
         [*LEAN_PYTHON, path],
@@ -93,9 +94,10 @@ def test_the_counter_prints_what_its_comments_say(tmp_path: Path) -> None:
     assert not_printed(COUNTER, ran.stdout) == [], ran.stdout
 
 
-def test_the_first_screen_has_no_words_of_the_model() -> None:
+def test_the_first_screen_introduces_the_model_and_has_the_commands() -> None:
     first_screen = README.partition("\n## ")[0]
-    assert re.findall(r"island|citizen|government|constituent|Legislator|pulse", first_screen) == []
+    for text in ("island", "citizen", "Legislator", "coordinator", "pulse", "replay", *COMMANDS):
+        assert text in first_screen
 
 
 @pytest.mark.parametrize("figure", re.findall(r"\d[\d.]* ms|\d+,\d{3}", README))
