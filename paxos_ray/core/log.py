@@ -67,6 +67,8 @@ class Log:
         *("base", "queue", "top"),
     )
 
+    base: Government | None
+    top: Position
     queue: Procession[Entry]
     """The retained entries. Do not push to this queue.
 
