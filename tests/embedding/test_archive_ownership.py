@@ -160,9 +160,9 @@ KILLED_DURING_UPLOAD = """
 import os, sys, paxos_ray
 from paxos_ray.storage.archives.writer import ArchiveWriter
 
-def write_state(self, position, span, anew, fill, *rest, write=ArchiveWriter.write_state):
+def write_state(self, position, span, starts_span, fill, *rest, write=ArchiveWriter.write_state):
     fill = fill if sys.argv[1] == "after" else lambda _: os._exit(9)
-    write(self, position, span, anew, fill, *rest)
+    write(self, position, span, starts_span, fill, *rest)
     os._exit(9)
 
 ArchiveWriter.write_state = write_state

@@ -63,7 +63,7 @@ def signed_log(folder, level, failures=()):
     options = FileOptions(level=lambda: level)
     writer = ArchiveWriter(str(folder), "shop", "abc", sign, bool, options=options)
     writer.open()
-    state(writer, Position(1, 0), anew=True)
+    state(writer, Position(1, 0), starts_span=True)
     writer.append(entries(1, 1), "1", failures)
     (path,) = folder.glob("*/*.log")
     return path

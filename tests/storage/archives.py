@@ -35,8 +35,12 @@ def entries(first: int, last: int, government: int = 1) -> list[Entry]:
     ]
 
 
-def state(own: ArchiveWriter, position: Position, span: str = "1", anew: bool = False) -> None:
-    own.write_state(position, span, anew, lambda draft: draft.write(b"state at %d/%d" % position))
+def state(
+    own: ArchiveWriter, position: Position, span: str = "1", starts_span: bool = False
+) -> None:
+    own.write_state(
+        position, span, starts_span, lambda draft: draft.write(b"state at %d/%d" % position)
+    )
 
 
 def read_log_after(point, check):
@@ -53,7 +57,7 @@ def restored(url: str, at: datetime | Position | None = None) -> tuple[bytes, Se
 def begun(url: str) -> ArchiveWriter:
     own = writer(url)
     assert own.open() is None
-    state(own, Position(1, 0), anew=True)
+    state(own, Position(1, 0), starts_span=True)
     return own
 
 

@@ -100,7 +100,7 @@ def test_a_gap_is_shown_and_not_bridged(tmp_path: Path) -> None:
     found = writer(url).open()
     assert found is not None and (found.top, found.span) == ((1, 10), "1")
     assert [span.last for span in spans(url)] == [(1, 10)]
-    state(own, Position(1, 50), "2", anew=True)
+    state(own, Position(1, 50), "2", starts_span=True)
     found = writer(url).open()
     assert found is not None and (found.top, found.span) == ((1, 60), "2")
     kept = [(span.first, span.last) for span in spans(url)]
@@ -117,7 +117,7 @@ def test_a_time_in_a_gap_is_rejected(tmp_path: Path, clock: type[Clock]) -> None
     own.append(entries(1, 10), "1")
     before = datetime.now(UTC)
     clock.shift = timedelta(minutes=1)
-    state(own, Position(1, 50), "2", anew=True)
+    state(own, Position(1, 50), "2", starts_span=True)
     own.append(entries(51, 60), "2")
     assert restored(url, before) == (b"state at 1/0", entries(1, 10))
     with pytest.raises(StorageError, match=r"a gap from .* the last position before it is 1/10"):
@@ -161,7 +161,7 @@ def test_of_two_ways_the_longer_one_is_taken(tmp_path: Path) -> None:
     own, other = begun(url), writer(url)
     own.append(entries(1, 10), "1")
     other.open()
-    state(other, Position(1, 10), "2", anew=True)
+    state(other, Position(1, 10), "2", starts_span=True)
     own.append(entries(11, 20), "1")
     assert restored(url) == (b"state at 1/0", entries(1, 20))
     assert [(span.first, span.last) for span in spans(url)] == [((1, 0), (1, 20))]
@@ -199,7 +199,7 @@ def test_old_moments_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert restored(url) == (b"state at 1/40", entries(41, 50))
     later = writer(url, "later")
     later.open()
-    state(later, Position(2, 0), anew=True)
+    state(later, Position(2, 0), starts_span=True)
     later.prune(timedelta())
     assert [span.republic for span in spans(url)] == ["later"]
     assert len(os.listdir(url)) == 1

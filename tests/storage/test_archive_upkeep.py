@@ -80,7 +80,7 @@ def test_a_folder_is_continued_only_from_files_that_have_all_of_its_log(url):
     assert folder_to_continue(url, "abc", "m", NOTHING) == 1
     own = ArchiveWriter(url, "shop", "abc", signed, check, launch="m", folder=(7, "abc"))
     own.open()
-    state(own, Position(1, 0), anew=True)
+    state(own, Position(1, 0), starts_span=True)
     own.append(entries(1, 3), "1")
     assert [folder_to_continue(url, "abc", "m", Position(1, n)) for n in (2, 3, 4)] == [8, 7, 7]
     for republic, launch in (("abc", "a"), ("abc", "z"), ("aaa", "m"), ("zzz", "m")):
@@ -88,7 +88,7 @@ def test_a_folder_is_continued_only_from_files_that_have_all_of_its_log(url):
     later = ArchiveWriter(url, "shop", "def", signed, check, folder=(7, "abc"))
     later.open()
     own.check_not_superseded()
-    state(later, Position(2, 0), anew=True)
+    state(later, Position(2, 0), starts_span=True)
     assert [folder.number for folder in folders(url)] == [7, 8]
     with pytest.raises(StorageError, match="a later island"):
         own.check_not_superseded()
@@ -142,7 +142,7 @@ def test_a_log_may_reach_twenty_minutes_beyond_its_beginning(url, clock, minutes
 def test_a_span_goes_when_a_later_one_has_the_oldest_moment(url, clock, minutes):
     own = begun(url)
     clock.shift = timedelta(minutes=minutes)
-    state(own, Position(1, 9), "2", anew=True)
+    state(own, Position(1, 9), "2", starts_span=True)
     clock.shift += HOUR
     own.prune(HOUR + timedelta(seconds=30))
     assert len(kinds(url)) == 2
@@ -207,7 +207,7 @@ def test_a_span_within_a_longer_one_is_not_listed(url):
     own = begun(url)
     own.append(entries(1, 5), "1")
     for number in (0, 2, 5):
-        state(own, Position(1, number), f"at{number}", anew=True)
+        state(own, Position(1, number), f"at{number}", starts_span=True)
     assert [(span.first.entry, span.last.entry) for span in spans(url)] == [(0, 5)]
 
 

@@ -403,17 +403,17 @@ class ArchiveWriter:
         self,
         position: Position,
         span: str,
-        anew: bool,
+        starts_span: bool,
         fill: Callable[[ContainerWriter], object],
         rows_until: Callable[[], Position | None] = lambda: None,
     ) -> None:
         """Write the state as of `position`. May run concurrently with other methods.
 
-        `fill` writes the state to a file object. `anew` means that this state starts the span. If
-        `rows_until` returns a position (see `backup_file.save`), the state is dated to when writing
-        finished.
+        `fill` writes the state to a file object. `starts_span` means that this state is the span's
+        first. If `rows_until` returns a position (see `backup_file.save`), the state is dated to
+        when writing finished.
         """
-        now, folder, kind = datetime.now(UTC), self._folder, BEGIN if anew else STATE
+        now, folder, kind = datetime.now(UTC), self._folder, BEGIN if starts_span else STATE
         file = file_at(folder, position, now, span, self._writer, kind)
         framing = framing_at(self._options.level(), self._options.encryption)
         values = self._options.state_values()

@@ -112,7 +112,7 @@ def test_writes_wait_for_space_only_if_they_would_cost_the_majority() -> None:
     assert not lack_of_room(three, members(a="there", b="dead", c="dead"))
     assert lack_of_room(three, members(a="there", b="full", c="dead"))
     why = lack_of_room(three, members(a="there", b="full", c="full"))
-    assert why.endswith("disks of b on node b-012345, c on node c-012345")
+    assert why.endswith("disk space for b on node b-012345, c on node c-012345")
     restarted = members(a="there", b="full", c="full")
     restarted["c"].node = "new-0123456789"
     assert lack_of_room(three, restarted).endswith("c on node new-0123")
