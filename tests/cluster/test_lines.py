@@ -70,6 +70,6 @@ def test_only_the_lines_are_left(before: IslandStatus, nodes: Cluster, user: Cli
 
 
 def test_a_killed_holder_loses_its_lock_on_any_node(user: Client, name: str) -> None:
-    status = user.call(work.launch, name, 3, session_ms=3_600_000)
+    status = user.call(partial(work.launch, session_ms=3_600_000), name, 3)
     for citizen in status.citizens:
         user.call(task_work.hand_over_from_killed_actor, name, citizen.node_id)
