@@ -82,7 +82,8 @@ def launch(
     reached its full size. If launching a new island fails, no processes are left behind.
 
     Args:
-        name: The island's name. Must be non-empty and contain no slash.
+        name: The island's name, which is cluster-wide: jobs in all Ray namespaces share it. Must be
+            non-empty and contain no slash.
         citizens: The number of replicas. Defaults to 3.
         parliament_size: The maximum number of voters. Must be odd. Defaults to 5.
         parliament_floor: The size below which the parliament never shrinks. Must be odd. Defaults
@@ -175,6 +176,8 @@ def launch(
         NotStored: `storage` or `archive` is in a container's own filesystem, or `get_if_exists`
             found an island that is not stored or archived as requested.
         ShortRetention: `keep` is a bare number that amounts to less than a day.
+        UserWarning: `get_if_exists` found an island that was launched from another explicitly named
+            Ray namespace.
 
     Example:
         ```python

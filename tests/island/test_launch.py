@@ -29,6 +29,7 @@ from paxos_ray.island.control import Control
 from paxos_ray.transport.ray_calls import actors_of, names
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, namespace
 from tests.island.majority_loss import await_lost, kill_but
+from tests.support.forked_program import run_program
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -190,3 +191,22 @@ def test_an_island_that_is_not_stored_as_asked_says_so(name: str, tmp_path: Path
 def test_get_if_exists_must_be_a_bool() -> None:
     with pytest.raises(InvalidArgument, match="get_if_exists"):
         launch("never", get_if_exists="yes")  # type: ignore[arg-type]
+
+
+def test_finding_the_island_of_another_namespace_warns(cluster: str, name: str) -> None:
+    def launch_in(ray_namespace: str) -> str:
+        source = (
+            "import sys, ray, paxos_ray\n"
+            "ray.init(sys.argv[1], namespace=sys.argv[2])\n"
+            "paxos_ray.launch(sys.argv[3], citizens=1, get_if_exists=True)"
+        )
+        program = run_program(source, cluster, ray_namespace, name)
+        assert program.returncode == 0, program.stderr
+        return program.stderr.decode()
+
+    warning = "was launched from the Ray namespace 'production'"
+    assert warning not in launch_in("production")
+    assert warning not in launch_in("production")
+    assert f"<string>:3: UserWarning: island {name!r} {warning}" in launch_in("staging")
+    with pytest.warns(UserWarning, match=warning):
+        get(name)
