@@ -598,6 +598,7 @@ class Client(IslandClient):
         except Exception:  # noqa: BLE001 - the response is unreadable, so the retry continues
             return
         if repetition is not None:
+            repetition.began = call.began  # the response proves only that the earlier call arrived
             self._on_answer(repetition, relay, sealed, None)
 
     def _process_answer(self, call: LeaderCall, answer: ClientAnswer | SessionOpened) -> None:

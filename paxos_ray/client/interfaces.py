@@ -260,6 +260,9 @@ class Link(Protocol):
     round_trip_s: float = 0.0
     """The network round-trip time to `relay`, as of the last `fail_over`; 0 without a line."""
 
+    has_real_time: bool = True
+    """Whether log time passes by itself. On a test island, it does not."""
+
     @property
     def references(self) -> References:
         """Handles references in call arguments."""

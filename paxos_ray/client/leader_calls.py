@@ -268,6 +268,7 @@ class LeaderCalls:
         self._keepalive_s = lifetime_ms / 1000 / KEEPALIVES
         self._keepalive_at = call.began + self._keepalive_s
         self.session = ClientSession(name, self._pipeline_at)
+        self.session.lifetime_s = lifetime_ms / 1000
 
     def answered(self, call: LeaderCall, answer: ClientAnswer) -> None:
         """Handle the response to a write or a read.
@@ -297,6 +298,8 @@ class LeaderCalls:
             self.waiting.extendleft(reversed(session.take_repeatable()))
             what = "the session has ended; the operation was applied once or not at all"
             session.end(OutcomeUnknown(what))
+        elif call.began > session.renewed_at:
+            session.renewed_at = call.began
         self._leave(*session.dropped())
         deliver_all(answered or ())  # done last, because waiting callers resume immediately
 
@@ -384,6 +387,7 @@ class LeaderCalls:
         if session is None or session.in_flight or self.writing:
             return None
         self.session = None
+        session.end_grants(None)
         return session
 
     def end(self, error: Exception) -> None:

@@ -44,6 +44,11 @@ def end_threads() -> None:
     _ending = True
 
 
+def is_ending() -> bool:
+    """Return whether the program is exiting."""
+    return _ending
+
+
 def end_daemon_thread() -> None:
     """During program exit, terminate this thread if it is a user's daemon thread.
 

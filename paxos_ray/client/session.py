@@ -6,9 +6,9 @@ This module does no I/O. See `leader_calls`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 from paxos_ray.client.encodable import PLACEHOLDER, encodable
 from paxos_ray.client.response import Response
@@ -111,6 +111,13 @@ def deliver_all(answered: Iterable[Answered]) -> None:
             deliver(response, reply)
 
 
+class SessionGrant(Protocol):
+    """Something that a session holds. See `handles.grants`."""
+
+    def session_ended(self, error: Exception | None) -> None:
+        """Handle the session's end. `error` is None if the task that used it has returned."""
+
+
 class ClientSession:
     """A session's operations, in order.
 
@@ -131,6 +138,9 @@ class ClientSession:
         self.in_flight = 0  # calls in progress
         self.must_repeat = False  # whether all pending operations must be resent
         self.has_lost_writes = False  # whether a recovery lost acknowledged writes
+        self.lifetime_s = 0.0
+        self.renewed_at = 0.0  # when the latest acknowledged call was sent, on the caller's clock
+        self.grants: dict[Hashable, SessionGrant] = {}  # any thread may change it
         self._next = 1
         self._dropped = (0, 0)  # see `dropped`
 
@@ -240,11 +250,17 @@ class ClientSession:
 
     def end(self, error: Exception) -> None:
         """Fail all pending operations with `error`."""
+        self.end_grants(error)
         for batch in self.unanswered:
             for response in () if batch.answered else batch.responses:
                 response.set_error(error)
             self._drop(batch)
         self.unanswered.clear()
+
+    def end_grants(self, error: Exception | None) -> None:
+        """Call `SessionGrant.session_ended` for everything that the session holds."""
+        for grant in self.grants.copy().values():
+            grant.session_ended(error)
 
     def dropped(self) -> tuple[int, int]:
         """Return the total size and number of the operations removed since the previous call."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, ClassVar, Generic, Literal, NamedTuple, Self, TypeVar
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
@@ -14,6 +14,8 @@ from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.handles.background import await_answer, call_until_answered, in_background
+from paxos_ray.handles.grants import Grant, GrantId, Lease
+from paxos_ray.handles.loss_watch import OnLost, check_callback, watch_grant
 from paxos_ray.handles.standard import StandardCall, StandardObject
 from paxos_ray.handles.step_grants import note_grant, note_wait
 from paxos_ray.handles.steps import (
@@ -27,6 +29,7 @@ from paxos_ray.handles.steps import (
 )
 from paxos_ray.machines.errors import MachineError, NotHeld
 from paxos_ray.machines.replica.registry import RETIRED
+from paxos_ray.machines.values.checks import Duration, in_milliseconds
 from paxos_ray.wire.errors import (
     EventsGone,
     IslandError,
@@ -84,6 +87,10 @@ class RequestSpec(Generic[T]):
     timeout_message = "not granted in time"
     """The message to use for `TimedOut`."""
 
+    on_lost: OnLost | None = None
+    lease_ms: int | None = None
+    """The requested lease, if there is an `on_lost`."""
+
     def __init__(
         self,
         handle: GrantingHandle,
@@ -95,6 +102,14 @@ class RequestSpec(Generic[T]):
         self.handle = handle
         self.ask, self.arguments, self.give_back = ask, arguments, give_back
         self.granted_word = granted_word
+
+    def notifying(self, on_lost: OnLost | None, lease_ms: Duration | None) -> Self:
+        """Set the holder's callback and return this object. Raises `InvalidArgument`."""
+        if on_lost is not None:
+            check_callback(on_lost)
+            self.on_lost = on_lost
+            self.lease_ms = in_milliseconds(lease_ms)  # `ask` rejects an invalid one
+        return self
 
     @property
     def undo(self) -> StandardCall[Any, Any] | None:
@@ -163,6 +178,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
     try:
         while True:
             request, confirm = spec.calls()
+            lease = Lease.starting_now(spec.lease_ms)
             response = yield from send(request, *spec.arguments((yield from has_time())))
             note_wait(response)
             answer, status = yield from _final_status(spec, response, confirm)
@@ -170,9 +186,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                 accepted = yield from spec.accept(answer, status)
                 if accepted is not None:
                     if spec.give_back is not None:
-                        handle = spec.handle
-                        kind = handle.machine.kind
-                        note_grant(handle.client.island_id, handle.name, kind, answer[1])
+                        yield from _start_holding(spec, answer[1], lease)
                     return answer, accepted.payload
                 response = None
                 continue
@@ -194,6 +208,17 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
             # The garbage collector can run this code at any time, and must not make a call.
             _withdraw(spec, response, at_once=not isinstance(error, GeneratorExit))
         raise
+
+
+def _start_holding(spec: RequestSpec[Any], number: int, lease: Lease) -> Steps[None]:
+    """Track a grant that is about to be returned to its holder."""
+    handle = spec.handle
+    id = GrantId(handle.machine.kind, handle.name, number)
+    if spec.on_lost is not None:
+        yield from watch_grant(handle, id, lease, spec.lease_ms, spec.on_lost)
+    elif (grant := Grant.find(handle.client, id)) is not None:
+        grant.end_wait()
+    note_grant(handle.client.island_id, id.name, id.kind, number)
 
 
 def acquire(spec: RequestSpec[T]) -> Steps[T]:

@@ -12,6 +12,7 @@ from typing import Any, Generic, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.handles.acquisition import RequestSpec, RequestStatus
 from paxos_ray.handles.holding import Holding
+from paxos_ray.handles.loss_watch import OnLost
 from paxos_ray.handles.standard import StandardCall
 from paxos_ray.handles.steps import Steps, ask
 from paxos_ray.handles.typed import UnreadableValue
@@ -54,10 +55,11 @@ class TakeRequest(RequestSpec[Taken[V]]):
     handle: Any  # the `Queue`, without `of`: only `accept` decodes
     timeout_message = "there was no item in time"
 
-    def __init__(self, queue: Any, lease_ms: Duration | None) -> None:
+    def __init__(self, queue: Any, lease_ms: Duration | None, on_lost: OnLost | None) -> None:
         self._decode = queue._decode  # noqa: SLF001 - this class is part of the handle
         queue = queue._without_type()  # noqa: SLF001
         super().__init__(queue, queue.ask, lambda wait: (lease_ms, wait), queue.release, "taken")
+        self.notifying(on_lost, lease_ms)
 
     @property
     def undo(self) -> StandardCall[Any, Any] | None:

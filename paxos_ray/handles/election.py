@@ -7,6 +7,7 @@ from typing import Any
 from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.leader_watch import Observation
+from paxos_ray.handles.loss_watch import OnLost
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod
 from paxos_ray.handles.steps import wait, wait_async
 from paxos_ray.machines.standard.election import Election as Machine
@@ -49,6 +50,7 @@ class Election(GrantingHandle):
         *,
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
+        on_lost: OnLost | None = None,
     ) -> int:
         """Run for election and wait until elected.
 
@@ -60,6 +62,7 @@ class Election(GrantingHandle):
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
+            on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
 
         Returns:
             The term.
@@ -71,7 +74,7 @@ class Election(GrantingHandle):
             NotHeld: The caller was elected but immediately lost the leadership, or the election was
                 retired.
         """
-        return wait(acquire(self._request_spec(value, lease_ms)), timeout_s)
+        return wait(acquire(self._request_spec(value, lease_ms, on_lost)), timeout_s)
 
     async def campaign_async(
         self,
@@ -79,6 +82,7 @@ class Election(GrantingHandle):
         *,
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
+        on_lost: OnLost | None = None,
     ) -> int:
         """Async version of `campaign`.
 
@@ -87,8 +91,9 @@ class Election(GrantingHandle):
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
+            on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
         """
-        return await wait_async(acquire(self._request_spec(value, lease_ms)), timeout_s)
+        return await wait_async(acquire(self._request_spec(value, lease_ms, on_lost)), timeout_s)
 
     def leading(
         self,
@@ -96,6 +101,7 @@ class Election(GrantingHandle):
         *,
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
+        on_lost: OnLost | None = None,
     ) -> Holding[int]:
         """Return a context manager that waits until elected and resigns on exit.
 
@@ -107,11 +113,12 @@ class Election(GrantingHandle):
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
+            on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
 
         Raises:
             NotHeld: On exit, if the leadership was lost during the block.
         """
-        return Holding(self._request_spec(value, lease_ms), timeout_s)
+        return Holding(self._request_spec(value, lease_ms, on_lost), timeout_s)
 
     def observe(self, *, timeout_s: Duration | None = None) -> Observation:
         """Iterate over the leaders, starting with the current one.
@@ -126,8 +133,13 @@ class Election(GrantingHandle):
         """
         return Observation(self, self.leader, timeout_s)
 
-    def _request_spec(self, value: Any, lease_ms: Duration | None) -> RequestSpec[int]:
-        return RequestSpec(self, self.stand, lambda _: (value, lease_ms), self.resign, "elected")
+    def _request_spec(
+        self, value: Any, lease_ms: Duration | None, on_lost: OnLost | None
+    ) -> RequestSpec[int]:
+        spec: RequestSpec[int] = RequestSpec(
+            self, self.stand, lambda _: (value, lease_ms), self.resign, "elected"
+        )
+        return spec.notifying(on_lost, lease_ms)
 
 
 keep_names(__name__)

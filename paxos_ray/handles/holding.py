@@ -39,6 +39,21 @@ class Holding(Generic[T]):
     Raises:
         NotHeld: On exit, if the grant was lost because its lease or session ended or it was
             revoked. If the block raised an exception, that exception propagates instead.
+
+    #### The `on_lost` callback
+
+    Every method that waits for a grant accepts `on_lost`. It is called at most once per grant,
+    without arguments, in a new thread, and may call the island. If it is a coroutine function, it
+    runs on the holder's event loop instead. An exception that it raises is logged.
+
+    It is called when the session ends, the lease expires, the grant is revoked, the object is
+    retired or the island shuts down. It is also called once 80% of the lease or of `session_ms` has
+    passed since the last acknowledged renewal was sent, except on a test island. The grant may then
+    survive, and is never released for you. The callback is not called once the holder has started
+    to release the grant, or while the program exits.
+
+    A callback costs one read and a watch. If the wait for the grant took more than a tenth of
+    `lease_ms`, the lease is also renewed once, so that the holder knows when it started.
     """
 
     def __init__(

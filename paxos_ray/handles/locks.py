@@ -9,6 +9,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire
 from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.holding import Holding
+from paxos_ray.handles.loss_watch import OnLost
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod
 from paxos_ray.handles.steps import Steps, wait, wait_async
 from paxos_ray.machines.context import current_context
@@ -90,6 +91,7 @@ class Lock(EnterableHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         label: Any = None,
+        on_lost: OnLost | None = None,
     ) -> int:
         """Wait for the lock and return its fencing token.
 
@@ -103,6 +105,7 @@ class Lock(EnterableHandle):
             lease_ms: Maximum time to hold the lock without renewing, in milliseconds. By default,
                 there is no lease.
             label: A value that other clients can see.
+            on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
 
         Raises:
             TimedOut: The lock was not granted in time.
@@ -110,7 +113,9 @@ class Lock(EnterableHandle):
             InvalidArguments: An argument is invalid.
             NotHeld: The lock was granted but immediately lost, or it was retired.
         """
-        return wait(_acquire(self._request_spec(shared, lease_ms, label), lease_ms), timeout_s)
+        return wait(
+            _acquire(self._request_spec(shared, lease_ms, label, on_lost), lease_ms), timeout_s
+        )
 
     async def acquire_async(
         self,
@@ -119,6 +124,7 @@ class Lock(EnterableHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         label: Any = None,
+        on_lost: OnLost | None = None,
     ) -> int:
         """Async version of `acquire`.
 
@@ -129,9 +135,10 @@ class Lock(EnterableHandle):
             lease_ms: Maximum time to hold the lock without renewing, in milliseconds. By default,
                 there is no lease.
             label: A value that other clients can see.
+            on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
         """
         return await wait_async(
-            _acquire(self._request_spec(shared, lease_ms, label), lease_ms), timeout_s
+            _acquire(self._request_spec(shared, lease_ms, label, on_lost), lease_ms), timeout_s
         )
 
     def held(
@@ -141,6 +148,7 @@ class Lock(EnterableHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         label: Any = None,
+        on_lost: OnLost | None = None,
     ) -> Holding[int]:
         """Return a context manager that acquires the lock and releases it on exit.
 
@@ -154,17 +162,21 @@ class Lock(EnterableHandle):
             lease_ms: Maximum time to hold the lock without renewing, in milliseconds. By default,
                 there is no lease.
             label: A value that other clients can see.
+            on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
 
         Raises:
             NotHeld: On exit, if the lock was lost during the block.
         """
-        return Holding(self._request_spec(shared, lease_ms, label), timeout_s)
+        return Holding(self._request_spec(shared, lease_ms, label, on_lost), timeout_s)
 
     def _request_spec(
-        self, shared: bool, lease_ms: Duration | None, label: Any
+        self, shared: bool, lease_ms: Duration | None, label: Any, on_lost: OnLost | None
     ) -> RequestSpec[int]:
         ask = self.share if flag("shared", shared) else self.ask
-        return RequestSpec(self, ask, lambda wait: (lease_ms, wait, label), self.release, "granted")
+        spec: RequestSpec[int] = RequestSpec(
+            self, ask, lambda wait: (lease_ms, wait, label), self.release, "granted"
+        )
+        return spec.notifying(on_lost, lease_ms)
 
 
 class Semaphore(EnterableHandle):
@@ -207,6 +219,7 @@ class Semaphore(EnterableHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         label: Any = None,
+        on_lost: OnLost | None = None,
     ) -> int:
         """Wait for permits and return the token that releases them.
 
@@ -219,11 +232,14 @@ class Semaphore(EnterableHandle):
             lease_ms: Maximum time to hold the permits without renewing, in milliseconds. By
                 default, there is no lease.
             label: A value that other clients can see.
+            on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
 
         Raises:
             InvalidArguments: `permits` exceeds the semaphore's total number of permits.
         """
-        return wait(_acquire(self._request_spec(permits, lease_ms, label), lease_ms), timeout_s)
+        return wait(
+            _acquire(self._request_spec(permits, lease_ms, label, on_lost), lease_ms), timeout_s
+        )
 
     async def acquire_async(
         self,
@@ -232,6 +248,7 @@ class Semaphore(EnterableHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         label: Any = None,
+        on_lost: OnLost | None = None,
     ) -> int:
         """Async version of `acquire`.
 
@@ -241,9 +258,10 @@ class Semaphore(EnterableHandle):
             lease_ms: Maximum time to hold the permits without renewing, in milliseconds. By
                 default, there is no lease.
             label: A value that other clients can see.
+            on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
         """
         return await wait_async(
-            _acquire(self._request_spec(permits, lease_ms, label), lease_ms), timeout_s
+            _acquire(self._request_spec(permits, lease_ms, label, on_lost), lease_ms), timeout_s
         )
 
     def held(
@@ -253,6 +271,7 @@ class Semaphore(EnterableHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         label: Any = None,
+        on_lost: OnLost | None = None,
     ) -> Holding[int]:
         """Return a context manager that acquires permits and releases them on exit.
 
@@ -265,15 +284,17 @@ class Semaphore(EnterableHandle):
             lease_ms: Maximum time to hold the permits without renewing, in milliseconds. By
                 default, there is no lease.
             label: A value that other clients can see.
+            on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
         """
-        return Holding(self._request_spec(permits, lease_ms, label), timeout_s)
+        return Holding(self._request_spec(permits, lease_ms, label, on_lost), timeout_s)
 
     def _request_spec(
-        self, permits: int, lease_ms: Duration | None, label: Any
+        self, permits: int, lease_ms: Duration | None, label: Any, on_lost: OnLost | None
     ) -> RequestSpec[int]:
-        return RequestSpec(
+        spec: RequestSpec[int] = RequestSpec(
             self, self.ask, lambda wait: (permits, lease_ms, wait, label), self.release
         )
+        return spec.notifying(on_lost, lease_ms)
 
 
 def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:

@@ -27,6 +27,7 @@ from paxos_ray.client.repeats import is_repeating, repeats, warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import task_origin
 from paxos_ray.handles.call_options import CallOptions, with_keywords
+from paxos_ray.handles.grants import GRANT_METHODS, GrantCall
 from paxos_ray.handles.idempotency import (
     IdempotencyKey,
     accepts_step_key,
@@ -302,7 +303,10 @@ class Method(Identified, Generic[T]):
     def _send(self, operation: Operation, patience_s: float | None) -> Response[T]:
         if self._reads:
             return self._client.read(operation, patience_s, self.consistency)
+        call = GrantCall(self._client, operation) if self._method in GRANT_METHODS else None
         response: Response[T] = self._client.write(operation, patience_s)
+        if call is not None:
+            call.follow(response)
         if self._method in FOLLOWED_METHODS:
             note_call(self._client.island_id, operation, response)
         return response
@@ -310,7 +314,10 @@ class Method(Identified, Generic[T]):
     async def _send_async(self, operation: Operation) -> Response[T]:
         if self._reads:
             return await self._client.read_async(operation, self.patience_s, self.consistency)
+        call = GrantCall(self._client, operation) if self._method in GRANT_METHODS else None
         response: Response[T] = await self._client.write_async(operation, self.patience_s)
+        if call is not None:
+            call.follow(response)
         if self._method in FOLLOWED_METHODS:
             note_call(self._client.island_id, operation, response)
         return response

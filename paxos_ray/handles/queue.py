@@ -12,6 +12,7 @@ from paxos_ray.handles.deliveries import Taken as Taken
 from paxos_ray.handles.deliveries import TakeRequest, Taking
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.idempotency import IdempotencyKey, takes_key
+from paxos_ray.handles.loss_watch import OnLost
 from paxos_ray.handles.queue_methods import (
     CancelMethod,
     DeliveryMethod,
@@ -269,7 +270,11 @@ class Queue(GrantingHandle, Generic[V]):
         return await wait_async(self._result(number, self.collect), timeout_s)
 
     def take(
-        self, *, timeout_s: Duration | None = None, lease_ms: Duration | None = None
+        self,
+        *,
+        timeout_s: Duration | None = None,
+        lease_ms: Duration | None = None,
+        on_lost: OnLost | None = None,
     ) -> Taken[V]:
         """Wait for an item and take it.
 
@@ -281,6 +286,7 @@ class Queue(GrantingHandle, Generic[V]):
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
             lease_ms: Maximum time to hold the item without renewing, in milliseconds. By default,
                 there is no lease.
+            on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
 
         Raises:
             TimedOut: No item became available in time.
@@ -288,10 +294,14 @@ class Queue(GrantingHandle, Generic[V]):
             InvalidArguments: An argument is invalid.
             NotHeld: An item was delivered but immediately lost, or the queue was retired.
         """
-        return wait(acquire(TakeRequest(self, lease_ms)), timeout_s)
+        return wait(acquire(TakeRequest(self, lease_ms, on_lost)), timeout_s)
 
     async def take_async(
-        self, *, timeout_s: Duration | None = None, lease_ms: Duration | None = None
+        self,
+        *,
+        timeout_s: Duration | None = None,
+        lease_ms: Duration | None = None,
+        on_lost: OnLost | None = None,
     ) -> Taken[V]:
         """Async version of `take`.
 
@@ -299,8 +309,9 @@ class Queue(GrantingHandle, Generic[V]):
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
             lease_ms: Maximum time to hold the item without renewing, in milliseconds. By default,
                 there is no lease.
+            on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
         """
-        return await wait_async(acquire(TakeRequest(self, lease_ms)), timeout_s)
+        return await wait_async(acquire(TakeRequest(self, lease_ms, on_lost)), timeout_s)
 
     def taking(
         self,
@@ -308,6 +319,7 @@ class Queue(GrantingHandle, Generic[V]):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         retry_delay_ms: Duration | None = None,
+        on_lost: OnLost | None = None,
     ) -> Holding[Taken[V]]:
         """Return a context manager that takes an item and acknowledges it on exit.
 
@@ -325,11 +337,12 @@ class Queue(GrantingHandle, Generic[V]):
             retry_delay_ms: The delay before a retry, in milliseconds. By default, the second
                 attempt is immediate, and later attempts use exponential backoff that doubles from
                 100 ms up to one minute.
+            on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
 
         Raises:
             NotHeld: On exit, if the item was lost during the block.
         """
-        return Taking(TakeRequest(self, lease_ms), timeout_s, retry_delay_ms)
+        return Taking(TakeRequest(self, lease_ms, on_lost), timeout_s, retry_delay_ms)
 
     def join(self, *, timeout_s: Duration | None = None) -> None:
         """Wait until the queue is empty and all taken items have been acknowledged.

@@ -96,6 +96,7 @@ class LocalLink(Link):
         self._hosts = hosts
         self.known = threading.Event()
         self.known.set()
+        self.has_real_time = server.has_real_time
         self._server = server
         self._process = LocalProcess(server)
 

@@ -78,6 +78,9 @@ class IslandServer(ABC):
     blocking_methods = frozenset({"watch", "holders", "look"})
     """Methods that run in a thread when called from the event loop."""
 
+    has_real_time = True
+    """See `Link.has_real_time`."""
+
     credentials: Credentials = NO_SECRET
     value_stores: ValueStores
     handlers: Handlers

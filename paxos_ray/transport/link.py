@@ -68,6 +68,7 @@ class RayLink(RayConnection):
     """The `Link` to an island on Ray."""
 
     references = object_refs
+    has_real_time = True
     is_idle = staticmethod(is_idle)
 
     def __init__(

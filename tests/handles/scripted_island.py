@@ -10,6 +10,7 @@ from typing import Any
 from paxos_ray import Overloaded
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
+from paxos_ray.client.session import ClientSession
 from paxos_ray.core.position import Position
 from paxos_ray.handles.locks import Lock
 from paxos_ray.machines import LEVEL
@@ -25,10 +26,11 @@ class Island:
     seen = Position(1, 1)
     level = LEVEL
     closed_by = None
-    session: Any = SimpleNamespace(name=Position(1, 0))
-    link: Any = SimpleNamespace(references=object_refs)
+    link: Any = SimpleNamespace(references=object_refs, has_real_time=False)
 
     def __init__(self, *script: tuple[str, Any]) -> None:
+        self.core = self
+        self.session: Any = ClientSession(Position(1, 0))
         self.script = list(script)
         self.has_capacity = True
         self.refusals = 0

@@ -34,6 +34,8 @@ class Mute:
     link = SimpleNamespace(references=object_refs)
 
     def __init__(self, *answers: Any) -> None:
+        self.core = self
+        self.session = None
         self.flow_control = FlowControl()
         self.asked: list[Any] = []
         self._answers = list(answers)

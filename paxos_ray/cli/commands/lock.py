@@ -49,7 +49,6 @@ Once the full lifetime has passed, the island may grant the lock to another proc
 _SETTINGS_TIMEOUT_S = 30.0
 _RELEASE_TIMEOUT_S = 10.0
 _RETRY_DELAY_S = 0.1
-_WATCH_DELAY_S = 1.0
 _REVOKED = "it was revoked, or its session has ended"
 
 _SUPERVISOR = (
@@ -132,7 +131,7 @@ class LockedRun:
         Raises `CommandError` or any error from `Lock.acquire`.
         """
         with self._connection, self._far_end:
-            token = self._lock.acquire(timeout_s=timeout_s)
+            token = self._lock.acquire(timeout_s=timeout_s, on_lost=self._renew_now.set)
             try:
                 with self._forwarding_signals(), self._renewing(token):
                     ended = self._supervise(command, token)
@@ -206,8 +205,8 @@ class LockedRun:
 
     @contextmanager
     def _renewing(self, token: int) -> Iterator[None]:
-        for work in (self._renew, self._watch):
-            threading.Thread(target=work, args=(token,), name=self._lock.name, daemon=True).start()
+        name = self._lock.name
+        threading.Thread(target=self._renew, args=(token,), name=name, daemon=True).start()
         try:
             yield
         finally:
@@ -233,18 +232,6 @@ class LockedRun:
                 times = (began + part * self._session_s for part in (TERMINATE_AFTER, KILL_AFTER))
                 self._send(Renewed(SignalTimes(*times)))
                 self._renew_now.wait(self._session_s / RENEWALS)
-
-    def _watch(self, token: int) -> None:
-        """Trigger a renewal after each event about the token and after any gap in events.
-
-        Runs in its own thread so that a slow watch cannot delay a renewal.
-        """
-        while not self._finished.is_set():
-            with suppress(paxos_ray.PaxosError), self._lock.watch(keys=(token, None)) as events:
-                self._renew_now.set()
-                events.next()
-            self._renew_now.set()
-            self._finished.wait(_WATCH_DELAY_S)
 
     def _lose(self, reason: str) -> None:
         if not self._finished.is_set():  # otherwise this process released the lock itself

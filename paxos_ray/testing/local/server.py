@@ -49,6 +49,8 @@ CITIZEN = "local"
 class LocalServer(IslandServer):
     """Implements the coordinator and citizen methods that clients call. Thread-safe."""
 
+    has_real_time = False
+
     def __init__(self, session_ms: int, limits: Limits) -> None:
         super().__init__(CITIZEN)
         self._lock = threading.RLock()

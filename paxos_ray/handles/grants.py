@@ -1,0 +1,293 @@
+"""Tracks what each session holds, and tells the holder when it loses something.
+
+This module only observes this process's calls and their responses, so it costs no round trips. For
+a holder that passed `on_lost`, `loss_watch` also watches the island.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable
+from contextvars import Context
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from paxos_ray import real_time
+from paxos_ray.client import program_end
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.response import Response
+from paxos_ray.client.session import ClientSession
+from paxos_ray.machines.errors import NotHeld
+from paxos_ray.machines.operations import Operation, without_key
+from paxos_ray.wire.errors import OutcomeUnknown
+
+log = logging.getLogger("paxos_ray")
+
+WARN_AFTER: Final = 0.8
+"""When to call `on_lost` if there is no renewal, as a fraction of the lease or session lifetime.
+
+The remainder allows for clock drift, and gives the holder time to stop.
+"""
+
+EXPIRED: Final = "its lease expired"
+REVOKED: Final = "it was revoked"
+SESSION_ENDED: Final = "its session ended"
+UNEXPLAINED: Final = "its lease or session ended, or it was revoked"
+
+_NOUNS: Final = {"lock": "token", "semaphore": "token", "election": "term", "queue": "delivery"}
+_REQUESTS: Final = {
+    **dict.fromkeys(("lock.acquire", "lock.share", "queue.take", "queue.claim"), 0),
+    **dict.fromkeys(("semaphore.acquire", "election.campaign"), 1),
+}
+"""The methods that request a grant, and the index of their `lease_ms` argument."""
+_RELEASES: Final = frozenset(
+    (
+        *("lock.release", "semaphore.release", "election.resign", "queue.release"),
+        *("queue.acknowledge", "queue.answer", "queue.bury", "queue.retry", "queue.untake"),
+    )
+)
+_RENEWALS: Final = frozenset(f"{kind}.renew" for kind in _NOUNS)
+_REVOCATIONS: Final = frozenset(("lock.revoke", "semaphore.revoke"))
+_CANCELLATIONS: Final = frozenset(
+    (*(f"{kind}.cancel" for kind in _NOUNS), "queue.cancel_unless_id", "queue.confirm")
+)
+
+GRANT_METHODS: Final = frozenset(_REQUESTS).union(
+    _RELEASES, _RENEWALS, _REVOCATIONS, _CANCELLATIONS
+)
+"""The methods whose calls need a `GrantCall`."""
+
+
+class GrantId(NamedTuple):
+    """Identifies a grant. `number` is its token, term or delivery number."""
+
+    kind: str
+    name: str
+    number: int
+
+
+class Lease(NamedTuple):
+    """A lease on this process's clock. A grant without a lease has an infinite one."""
+
+    began: float
+    length_s: float
+
+    @classmethod
+    def starting_now(cls, lease_ms: int | None) -> Lease:
+        """Return the lease of a call that is about to be sent."""
+        return cls(real_time.monotonic(), inf if lease_ms is None else lease_ms / 1_000)
+
+    def left_s(self, fraction: float) -> float:
+        """Return the time until this fraction of the lease has passed."""
+        return self.began + fraction * self.length_s - real_time.monotonic()
+
+
+class Grant:
+    """A lock, permit, leadership or queue item that a session holds or is waiting for."""
+
+    def __init__(self, client: Client, session: ClientSession, id: GrantId, lease: Lease) -> None:
+        self.client = client.core  # a task's own reference would keep its session open
+        self.id = id
+        self.lease = lease
+        self.renewals: dict[GrantCall, Lease] = {}  # unanswered ones, which may shorten the lease
+        self.is_waiting = True  # until this process learns of the grant
+        self.is_releasing = False
+        self.on_lost: Callable[[], None] | None = None
+        self.watch: asyncio.Task[None] | None = None
+        self._session = session
+        self._timer: asyncio.TimerHandle | None = None
+        self._pid = os.getpid()
+
+    @classmethod
+    def track(cls, client: Client, id: GrantId, lease: Lease) -> Grant | None:
+        """Return the session's record, creating it if necessary. Returns None without a session."""
+        session = client.session
+        if session is None:
+            return None
+        grant = session.grants.setdefault(id, cls(client, session, id, lease))
+        assert isinstance(grant, Grant)
+        return grant
+
+    @staticmethod
+    def find(client: Client, id: GrantId) -> Grant | None:
+        """Return the session's record, if any."""
+        grant = None if (session := client.session) is None else session.grants.get(id)
+        return grant if isinstance(grant, Grant) else None
+
+    @property
+    def is_tracked(self) -> bool:
+        """Whether the session still holds or awaits the grant, as far as this process knows."""
+        return self._session.grants.get(self.id) is self
+
+    def hold(self, lease: Lease) -> None:
+        """Record that the session holds the grant with this lease."""
+        self.is_waiting = False
+        self.lease = lease
+        self.reschedule()
+
+    def end_wait(self) -> None:
+        """Record that the request was granted at an unknown time, when its lease started."""
+        if self.is_waiting:
+            self.hold(self.lease._replace(began=real_time.monotonic()))
+
+    def forget(self) -> bool:
+        """Stop tracking the grant. Returns True to only one caller."""
+        was_tracked = self._session.grants.pop(self.id, None) is not None
+        self.reschedule()
+        return was_tracked
+
+    def lose(self, reason: str) -> None:
+        """Tell the holder that the grant has ended."""
+        if self.forget():
+            what = "its request for" if self.is_waiting else ""
+            self._warn(f"has lost {what}".strip(), reason)
+            if self.on_lost is not None:
+                _call_soon(self._notify)
+
+    def session_ended(self, error: Exception | None) -> None:
+        """See `SessionGrant.session_ended`."""
+        if os.getpid() != self._pid:
+            return  # the parent of this forked process is still the holder
+        if isinstance(error, OutcomeUnknown):
+            self.lose(SESSION_ENDED)
+        elif error is None or self.is_waiting:
+            self.forget()
+        else:
+            self.lose(str(error))
+
+    def reschedule(self) -> None:
+        """Update the timer and the watch after a change. Safe to call from any thread."""
+        if self.on_lost or self.watch or self.renewals or self._timer or self.lease.length_s < inf:
+            _call_soon(self._check)
+
+    def _warn(self, what: str, reason: str) -> None:
+        if not program_end.is_ending():
+            kind, name, number = self.id
+            subject = f"{kind} {name!r} ({_NOUNS[kind]} {number})"
+            log.warning(
+                "island %s: this process %s %s: %s", self.client.island, what, subject, reason
+            )
+
+    # -- in the event loop --------------------------------------------------------------------
+
+    def _notify(self) -> None:
+        on_lost = self.on_lost
+        self.on_lost = None
+        if self.watch is not None:
+            self.watch.cancel()
+        if on_lost is not None and not self.is_releasing and not program_end.is_ending():
+            on_lost()
+
+    def _check(self) -> None:
+        """Warn the holder if the island may give the grant away, or else set the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self.is_tracked:
+            if self.watch is not None:
+                self.watch.cancel()
+            return
+        if self.is_waiting or self.is_releasing or not self.client.link.has_real_time:
+            return
+        loop, session = shared_loop(), self._session
+        # A holder without a callback cannot react, so an early warning would only be noise.
+        fraction = 1.0 if self.on_lost is None else WARN_AFTER
+        leases = (self.lease, *self.renewals.copy().values())
+        lease_left_s = min(lease.left_s(fraction) for lease in leases)
+        session_left_s = inf
+        if self.on_lost is not None:
+            session_left_s = session.renewed_at + fraction * session.lifetime_s - loop.time()
+        left_s = min(lease_left_s, session_left_s)
+        if left_s > 0:
+            self._timer = loop.call_later(left_s, self._check) if left_s < inf else None
+        elif self.on_lost is None:
+            if self.forget():  # if it has survived, a renewal tracks it again
+                self._warn("has probably lost", "its lease was not renewed in time")
+        else:
+            what = "lease" if lease_left_s <= 0 else "session"
+            self._warn("may lose or have lost", f"its {what} was not renewed in time")
+            self._notify()
+            self._check()
+
+
+class GrantCall:
+    """A call to one of the `GRANT_METHODS`.
+
+    Create it before sending the call: a lease counts from then, and the event of a release must not
+    be mistaken for a revocation.
+    """
+
+    def __init__(self, client: Client, operation: Operation) -> None:
+        self._client = client.core
+        self._name, self._method, self._arguments = without_key(operation)
+        index = _REQUESTS.get(self._method, 1)
+        has_lease = self._method in _REQUESTS or self._method in _RENEWALS
+        lease_ms = self._arguments[index] if has_lease and index < len(self._arguments) else None
+        self._lease = Lease.starting_now(lease_ms)
+        if self._method in _RELEASES and (grant := self._find()) is not None:
+            grant.is_releasing = True
+
+    def follow(self, response: Response[Any]) -> None:
+        """Update the session's grants when the call's response arrives."""
+        if self._method in _RENEWALS and (grant := self._find()) is not None:
+            grant.renewals[self] = self._lease
+            grant.reschedule()
+        self._wait_for(response)
+
+    def _wait_for(self, response: Response[Any]) -> None:
+        if not response.done():  # an interruption also calls the callback, and removes it
+            response.when_done(lambda: self._wait_for(response))
+        elif response.error is None:
+            self._succeeded(response.result())
+        elif self._method not in _REQUESTS:
+            self._failed(response.error)
+
+    def _succeeded(self, result: Any) -> None:
+        method = self._method
+        if method in _REQUESTS:
+            is_granted, number, *_ = result
+            grant = None if number is None else self._track(number)
+            if grant is not None and is_granted:
+                grant.hold(self._lease)
+        elif method in _RENEWALS:
+            if (grant := self._track(self._arguments[0])) is not None:
+                grant.renewals.pop(self, None)
+                grant.hold(self._lease)
+        elif (grant := self._find()) is None:
+            pass
+        elif method in _RELEASES or result == "cancelled":
+            grant.forget()
+        elif method in _REVOCATIONS:
+            if result:
+                grant.lose(REVOKED)
+        elif result == "gone":
+            grant.lose(UNEXPLAINED)
+        else:
+            grant.end_wait()
+
+    def _failed(self, error: Exception) -> None:
+        if (grant := self._find()) is None:
+            return
+        if isinstance(error, NotHeld) and not grant.is_waiting:
+            grant.lose(UNEXPLAINED)
+            return
+        grant.renewals.pop(self, None)
+        if self._method in _RELEASES:
+            grant.is_releasing = False
+        grant.reschedule()
+
+    def _id(self, number: int) -> GrantId:
+        return GrantId(self._method.partition(".")[0], self._name, number)
+
+    def _find(self) -> Grant | None:
+        return Grant.find(self._client, self._id(self._arguments[0]))
+
+    def _track(self, number: int) -> Grant | None:
+        return Grant.track(self._client, self._id(number), self._lease)
+
+
+def _call_soon(work: Callable[[], None]) -> None:
+    """Schedule work on the event loop, without the caller's step or actor context."""
+    shared_loop().call_soon_threadsafe(work, context=Context())

@@ -1,0 +1,144 @@
+"""Watches a grant whose holder passed `on_lost`, and runs that callback."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import threading
+from collections.abc import Callable
+from concurrent.futures import CancelledError
+from contextlib import closing, suppress
+from contextvars import Context
+from typing import Any
+
+from paxos_ray.client.encodable import PLACEHOLDER
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.handles.background import call_until_answered
+from paxos_ray.handles.grants import (
+    EXPIRED,
+    REVOKED,
+    SESSION_ENDED,
+    UNEXPLAINED,
+    Grant,
+    GrantId,
+    Lease,
+)
+from paxos_ray.handles.steps import Steps, ask
+from paxos_ray.handles.watch import follow_events
+from paxos_ray.machines.errors import NotHeld, WrongKind
+from paxos_ray.machines.replica.registry import RETIRED
+from paxos_ray.retry import spawn
+from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown, PaxosError
+
+log = logging.getLogger("paxos_ray")
+
+OnLost = Callable[[], object]
+"""A function or coroutine function without arguments."""
+
+_REASONS = {"expired": EXPIRED, "released": REVOKED, "ended": SESSION_ENDED}  # by event
+_STALE_AFTER = 0.1  # the fraction of a lease that may pass before its holder starts
+_RETRY_DELAY_S = 0.5
+_PROBE_TIMEOUT_S = 1.0
+
+
+def check_callback(on_lost: OnLost) -> None:
+    """Raise `InvalidArgument` now for a callback that would fail when it is needed."""
+    try:
+        with suppress(ValueError):  # some built-in functions have no signature
+            inspect.signature(on_lost).bind()
+    except TypeError:
+        raise InvalidArgument(
+            f"on_lost must be a function that can be called without arguments, not {on_lost!r}"
+        ) from None
+
+
+def watch_grant(
+    handle: Any, id: GrantId, lease: Lease, lease_ms: int | None, on_lost: OnLost
+) -> Steps[None]:
+    """Arrange for `on_lost` to be called. Raises `NotHeld` if the grant is already lost.
+
+    `lease` counts from when the request was sent.
+    """
+    if lease.left_s(_STALE_AFTER) < 0:  # only the island knows when during the wait it started
+        lease = Lease.starting_now(lease_ms)
+        with suppress(OutcomeUnknown):  # the session has ended, which is handled below
+            yield from ask(handle.renew, id.number, lease_ms)
+    grant = Grant.track(handle.client, id, lease)
+    if grant is None:
+        raise NotHeld(f"{handle!r}: {id.number} was granted, but {SESSION_ENDED}")
+    grant.on_lost = _Callback(on_lost, id).start
+    grant.hold(lease)
+    own_handle = type(handle)(grant.client, id.name)
+
+    def start() -> None:
+        grant.watch = spawn(_watch(grant, own_handle))
+
+    shared_loop().call_soon_threadsafe(start, context=Context())
+
+
+async def _watch(grant: Grant, handle: Any) -> None:
+    """Report the grant's loss as soon as the island shows it."""
+    reason = None
+    while reason is None and grant.is_tracked and grant.on_lost and not grant.client.closed:
+        try:
+            reason = await _await_loss(handle, grant.id.number)
+        except WrongKind:
+            reason = UNEXPLAINED
+        except PaxosError:  # if this persists, the holder's own clock takes over
+            await asyncio.sleep(_RETRY_DELAY_S)
+    if reason in (SESSION_ENDED, UNEXPLAINED):
+        # A client learns of its session's end from a write. The callback's would fail otherwise.
+        with suppress(PaxosError, TimeoutError):
+            async with asyncio.timeout(_PROBE_TIMEOUT_S):
+                await (await grant.client.write_async(PLACEHOLDER))
+    if reason is not None and not grant.is_releasing:
+        grant.lose(reason)
+    elif grant.client.closed_by is not None:
+        grant.session_ended(grant.client.closed_by)
+
+
+async def _await_loss(handle: Any, number: int) -> str | None:
+    """Wait until the grant ends and return the reason, or None if the client was closed."""
+    with closing(follow_events(handle.client, handle.name, frozenset((number, None)))) as events:
+        state, _ = await call_until_answered(handle.state, number)
+        if state == "gone":
+            return UNEXPLAINED
+        while (change := await events.anext()) is not None:
+            if change.event == RETIRED:
+                return "it was retired"
+            if change.key == number and change.event[0] in _REASONS:
+                return _REASONS[change.event[0]]
+    await asyncio.sleep(_RETRY_DELAY_S)  # the watch may end before the client is closed
+    return None
+
+
+class _Callback:
+    """Runs `on_lost` in a new thread, where it can block without delaying other holders.
+
+    A coroutine that it returns runs on the holder's event loop, if there is one.
+    """
+
+    def __init__(self, on_lost: OnLost, id: GrantId) -> None:
+        self._on_lost = on_lost
+        self._id = id
+        self._loop: asyncio.AbstractEventLoop | None = None
+        with suppress(RuntimeError):
+            self._loop = asyncio.get_running_loop()
+
+    def start(self) -> None:
+        threading.Thread(target=self._run, name=f"on_lost {self._id.name}", daemon=True).start()
+
+    def _run(self) -> None:
+        try:
+            result = self._on_lost()
+            if not inspect.iscoroutine(result):
+                return
+            if self._loop is None or self._loop.is_closed():
+                asyncio.run(result)
+            else:
+                asyncio.run_coroutine_threadsafe(result, self._loop).result()
+        except CancelledError:
+            pass  # the holder's event loop has finished
+        except Exception:
+            log.exception("the on_lost callback of %s %r failed", self._id.kind, self._id.name)
