@@ -150,7 +150,7 @@ def test_an_alarm_is_recorded_once_and_clears(embed, caplog, monkeypatch):
     for number in range(9):
         island.map("texts").put(str(number), "x" * 100_000)
     until(lambda: "alarm" in kinds(island))
-    assert "calls that add data are rejected" in caplog.text
+    assert "the island is nearly full" in caplog.text
     island.shutdown()
     island = embed()
     await_status(island, lambda status: status.health == "degraded")

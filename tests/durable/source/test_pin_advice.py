@@ -47,6 +47,6 @@ def test_the_alarm_names_the_modules_to_share(paxos_island, project):  # noqa: F
     assert "Source(shared=['shop.models']) and then use `runs pin`" in alarm()
 
     paxos_island.actors("orders", second.Order, source=Source(shared=["shop.models"]))
-    assert "fits, use `runs pin`" in alarm()
+    assert "code, use `runs pin`" in alarm()
     run.pin()
     assert run.result(SOON_S) == 1
