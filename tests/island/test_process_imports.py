@@ -30,12 +30,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 572, "durable.host durable.runtime"),
+    "launching program": Process("island.launch", 574, "durable.host durable.runtime"),
     "citizen": Process("citizen.actor", 412, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 210, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        594,
+        596,
         "citizen coordinator durable.host.host island storage",
     ),
 }
