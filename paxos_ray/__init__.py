@@ -117,6 +117,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.handles.objects import typed as typed
     from paxos_ray.handles.queue import Queue as Queue
     from paxos_ray.handles.queue import Taken as Taken
+    from paxos_ray.handles.rate_limiter import RateLimiter as RateLimiter
     from paxos_ray.handles.sequence import Sequence as Sequence
     from paxos_ray.handles.set import Set as Set
     from paxos_ray.handles.shares import Share as Share
@@ -303,6 +304,7 @@ _EXPORTS = {
     "handles.messages": ["DeadMessage", "Messages"],
     "handles.objects": ["Handle", "typed"],
     "handles.queue": ["Queue", "Taken"],
+    "handles.rate_limiter": ["RateLimiter"],
     "handles.sequence": ["Sequence"],
     "handles.set": ["Set"],
     "handles.shares": ["Share"],

@@ -17,14 +17,13 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     Bounds,
     bounds_in,
 )
+from paxos_ray.machines.standard.rate_clock import MAX_PERIOD_S, MIN_PERIOD_S
 from paxos_ray.machines.values.checks import Duration, integer, seconds, text
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import InvalidArgument
 
 _MAX_NAME_LENGTH: Final = 80
 _MAX_BOUND: Final = 1 << 60
-_MIN_PERIOD_S: Final = 0.001
-_MAX_PERIOD_S: Final = 366 * 86_400
 
 
 @gains_fields
@@ -117,7 +116,7 @@ class Limit:
                 object.__setattr__(self, name, _bound(name, value) or None)
         if self.period_s is not None:
             period_s = seconds("period_s", self.period_s)
-            if not _MIN_PERIOD_S <= period_s <= _MAX_PERIOD_S:
+            if not MIN_PERIOD_S <= period_s <= MAX_PERIOD_S:
                 raise InvalidArgument(f"period_s must be from 1 ms to 366 days, not {period_s!r} s")
             object.__setattr__(self, "period_s", period_s if self.rate else None)
         share: object = self.each_tenant

@@ -20,6 +20,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.handles.objects import retire as retire
     from paxos_ray.handles.objects import upgrade as upgrade
     from paxos_ray.handles.queue import Queue as Queue
+    from paxos_ray.handles.rate_limiter import RateLimiter as RateLimiter
     from paxos_ray.handles.retiring import retire_any as retire_any
     from paxos_ray.handles.sequence import Sequence as Sequence
     from paxos_ray.handles.set import Set as Set
@@ -36,6 +37,7 @@ _EXPORTS = {
     "objects": ["Handle", "deploy", "find", "list_objects", "retire", "upgrade"],
     "queue": ["Queue"],
     "retiring": ["retire_any"],
+    "rate_limiter": ["RateLimiter"],
     "sequence": ["Sequence"],
     "set": ["Set"],
     "shares": ["Share"],

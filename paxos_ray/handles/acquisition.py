@@ -132,6 +132,11 @@ class RequestSpec(Generic[T]):
         yield from ()
         return status
 
+    def timeout_error(self, answer: tuple[Any, ...]) -> Steps[TimedOut]:
+        """Build the error for a withdrawn request. `answer` is empty if its session ended."""
+        yield from ()
+        return timed_out(f"{self.handle!r}: {self.timeout_message}; the request was withdrawn")
+
     def value(self, answer: tuple[Any, ...], payload: Any) -> T:
         """Build the caller's result.
 
@@ -197,9 +202,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                 raise NotHeld(f"{spec.handle!r}: retired while request {answer[1]} was waiting")
             # If the session had already ended, the request was never queued, so retry it once.
             if status is WAITING or ((tried or answer) and not (yield from has_time())):
-                raise timed_out(
-                    f"{spec.handle!r}: {spec.timeout_message}; the request was withdrawn"
-                )
+                raise (yield from spec.timeout_error(answer))
             tried = True
     except MachineError:  # rejected or lost, so there is nothing to withdraw
         raise

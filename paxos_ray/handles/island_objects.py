@@ -16,6 +16,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.log_stream import AHEAD_BYTES, Stream
 from paxos_ray.handles.upgrade_rules import UpgradeRules
+from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
 
@@ -431,6 +432,33 @@ class IslandObjects:
         if permits is not None:
             semaphore.configure.remote(permits).result(_CONFIGURE_TIMEOUT_S)
         return semaphore
+
+    def rate_limiter(
+        self, name: str, rate: int | None = None, *, period_s: Duration | None = None
+    ) -> handles.RateLimiter:
+        """Return a handle to a replicated rate limiter.
+
+        Args:
+            name: The limiter's name.
+            rate: The total amount to grant in any window of `period_s`. If given, this call blocks
+                until the island has set it. In a coroutine, use
+                `await limiter.configure.submit(rate, period_s)` instead.
+            period_s: The window for `rate`, in seconds, from 1 ms to 366 days.
+
+        Raises:
+            ConfiguredOtherwise: The limiter is already configured with a different rate or period.
+            InvalidArguments: `rate` or `period_s` is invalid, or only one of them is given.
+            WrongKind: `rate` is given, and the name belongs to another kind of object.
+            UpgradeNeeded: `rate` is given, and some citizens run a release before 0.17.
+        """
+        limiter = handles.RateLimiter(self._client, name)
+        if rate is not None and period_s is not None:
+            limiter.configure.remote(rate, period_s).result(_CONFIGURE_TIMEOUT_S)
+        elif rate is not None or period_s is not None:
+            raise InvalidArguments(
+                f"rate and period_s go together, as in rate_limiter({name!r}, 5, period_s=1)"
+            )
+        return limiter
 
     def election(self, name: str) -> handles.Election:
         """Return a handle to a replicated election.

@@ -346,6 +346,8 @@ class Feature:
     """
     REFUSALS: Final = 21
     """A journal records the refusals that failed an attempt, and the step then asks again."""
+    RATE_LIMITERS: Final = 21
+    """An island can have rate limiters."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

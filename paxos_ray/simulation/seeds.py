@@ -18,6 +18,7 @@ from paxos_ray.simulation.workloads.counter_schedule import CounterSchedule
 from paxos_ray.simulation.workloads.limit_schedule import LimitSchedule
 from paxos_ray.simulation.workloads.object_schedule import ObjectSchedule
 from paxos_ray.simulation.workloads.pinned_schedule import PinnedSchedule
+from paxos_ray.simulation.workloads.rate_schedule import RateSchedule
 from paxos_ray.simulation.workloads.request_schedule import RequestSchedule
 from paxos_ray.simulation.workloads.retention_schedule import RetentionSchedule
 from paxos_ray.simulation.workloads.start_schedule import StartSchedule
@@ -59,6 +60,7 @@ class Workload(StrEnum):
     RETENTION = "retention"  # like `WORKFLOWS`, while failed runs and idle actors expire
     REQUESTS = "requests"  # like `WORKFLOWS`, with callers that join runs and wait for replies
     STORED = "stored"  # actor workloads with a second replica on a state file, and some upgrades
+    RATES = "rates"  # share a rate limiter in sessions
 
     @property
     def has_citizens(self) -> bool:
@@ -97,6 +99,7 @@ _SCHEDULES = {
     Workload.ENTRIES: Schedule,
     Workload.CUSTOMERS: CounterSchedule,
     Workload.OBJECTS: ObjectSchedule,
+    Workload.RATES: RateSchedule,
     Workload.RESTARTS: ScheduleWithDisks,
     Workload.SLOW: SlowSchedule,
 }

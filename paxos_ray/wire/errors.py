@@ -70,7 +70,13 @@ class TimedOut(IslandError, TimeoutError):
 
     Nothing was cancelled or undone, so it is safe to wait again. `Island.scale` and `Island.renew`
     also keep going. The exception is `launch`, which leaves no processes behind when it times out.
+
+    Attributes:
+        retry_after_s: For `RateLimiter.acquire`, how long to wait before trying again, in seconds.
+            Otherwise None.
     """
+
+    retry_after_s: float | None = None
 
 
 class Overloaded(IslandError, RuntimeError):

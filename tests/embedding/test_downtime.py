@@ -1,4 +1,4 @@
-"""Schedules and joined starts on an embedded island, across restarts and changes of its clock."""
+"""Schedules, joined starts and quotas on an embedded island, across restarts and clock changes."""
 
 from __future__ import annotations
 
@@ -45,6 +45,16 @@ def set_clock(monkeypatch):
         monkeypatch.setattr(time, "time_ns", lambda: time_ns() + offset_ns)
 
     return set_clock
+
+
+def test_a_daily_quota_survives_a_restart_and_refills_during_downtime(embed, set_clock):
+    for now, left in ((NOON, 10), (NOON + DAY / 2, 3), (NOON + 2 * DAY, 10)):
+        set_clock(now)
+        island = embed()
+        tokens = island.rate_limiter("llm", 10, period_s=DAY)
+        assert tokens.available() == left
+        tokens.acquire(min(left, 7), timeout_s=0)
+        island.shutdown()
 
 
 def test_three_nights_of_downtime(embed, set_clock):

@@ -55,7 +55,7 @@ class Mute:
 
 def handles() -> list[Any]:
     client: Any = Mute()
-    return [getattr(paxos_ray, each.kind.capitalize())(client, "x") for each in STANDARD]
+    return [getattr(paxos_ray, each.__name__)(client, "x") for each in STANDARD]
 
 
 def arguments_of(call: Any) -> dict[str, Any]:
@@ -66,7 +66,7 @@ def arguments_of(call: Any) -> dict[str, Any]:
             kind = str(parameter.annotation)
             arguments[name] = (
                 1
-                if "int" in kind or name.endswith("_ms")
+                if "int" in kind or name.endswith(("_ms", "_s"))
                 else []
                 if name in ("compares", "then", "values")
                 else "a"

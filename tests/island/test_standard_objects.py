@@ -169,7 +169,7 @@ def test_a_handle_has_all_methods_of_its_machine(island: Island, machine: Any) -
         assert list(by_wire_name[name].__signature__.parameters) == list(table.parameters)
     again = pickle.loads(pickle.dumps(handle))
     assert (type(again), again.name) == (type(handle), "complete")
-    assert machine.kind == type(handle).__name__.lower()
+    assert machine.__name__ == type(handle).__name__
     assert type(handle) is getattr(paxos_ray, type(handle).__name__)
 
 

@@ -32,7 +32,11 @@ _LISTED_PER_S = 2_000
 A citizen has to pause its other work to build the list.
 """
 
-_KIND_NAMES = {"actors": "durable actors", "object": "replicated class"}
+_KIND_NAMES = {
+    "actors": "durable actors",
+    "object": "replicated class",
+    "rate_limiter": "rate limiter",
+}
 
 
 def _number(value: int) -> str:
@@ -44,6 +48,10 @@ def _actors_summary(summary: dict[str, Any]) -> str:
     return f"{count(summary['actors'], 'actor')} of {texts.plain(summary['class'])}{dead}"
 
 
+def _rate(limit: tuple[int, float] | None) -> str:
+    return "no rate" if limit is None else f"{_number(limit[0])} per {limit[1]:,.12g} s"
+
+
 _SUMMARIES: dict[str, tuple[str, Callable[[Any], str]]] = {
     "actors": (GROUP_SUMMARY, _actors_summary),
     "barrier": ("barrier.waiting", lambda parties: f"{len(parties):,} waiting"),
@@ -53,6 +61,7 @@ _SUMMARIES: dict[str, tuple[str, Callable[[Any], str]]] = {
     "lock": ("lock.holder", lambda holder: "held" if holder else "free"),
     "map": ("map.count", lambda size: count(size, "key")),
     "queue": ("queue.size", lambda size: count(size, "job")),
+    "rate_limiter": ("rate_limiter.limit", _rate),
     "semaphore": ("semaphore.available", lambda free: f"{_number(free)} free"),
     "sequence": ("sequence.next", lambda number: f"next: {_number(number)}"),
     "set": ("set.size", lambda size: count(size, "value")),
@@ -260,6 +269,23 @@ def _semaphore(request: Request) -> Sheet:
     )
 
 
+def _rate_limiter(request: Request) -> Sheet:
+    most = PAGE_ROWS + 1
+    limit, usage, waiters = request.read("limit", ("usage", most), ("waiters", most))
+    quotas = [[_label(key or None), _number(used), _number(wanted)] for key, used, wanted in usage]
+    requests = [
+        [str(ticket), _label(key or None), _number(amount), _session(session)]
+        for ticket, key, amount, session in waiters
+    ]
+    return request.sheet(
+        {"Rate": _rate(limit), "Waiting": _how_many(waiters)},
+        first_rows("Usage", ["Key", "Used", "Requested"], quotas, "No recent grants."),
+        first_rows(
+            "Waiting for quota", ["Ticket", "Key", "Amount", "Session"], requests, "No waiters."
+        ),
+    )
+
+
 def _election(request: Request) -> Sheet:
     leader, candidates = request.read("leader", ("candidates", PAGE_ROWS + 1))
     rows = [_grant(leader[0], leader[1], leader[3], leader[2])] if leader else []
@@ -322,6 +348,7 @@ SHEETS: dict[str, Callable[[Request], Sheet]] = {
     "map": _map,
     "object": _deployed,
     "queue": _queue,
+    "rate_limiter": _rate_limiter,
     "semaphore": _semaphore,
     "sequence": _sequence,
     "set": _set,

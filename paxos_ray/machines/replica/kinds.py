@@ -16,6 +16,7 @@ from paxos_ray.machines.standard.list import List
 from paxos_ray.machines.standard.lock import Lock
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.standard.queue import Queue
+from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.standard.semaphore import Semaphore
 from paxos_ray.machines.standard.sequence import Sequence
 from paxos_ray.machines.standard.set import Set
@@ -23,7 +24,7 @@ from paxos_ray.machines.stored.tables import TablePlace
 
 STANDARD: tuple[type[Standard], ...] = (
     *(Barrier, Election, Lock, Map, Queue, Semaphore, Sequence),
-    *(List, Set),
+    *(List, Set, RateLimiter),
 )
 """The user-facing kinds whose methods are declared in tables (see `Standard`)."""
 

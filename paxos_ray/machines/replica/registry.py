@@ -46,6 +46,7 @@ from paxos_ray.machines.standard.base import (
     check_quota,
     session_of,
 )
+from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.stored.tables import StoredTables, TablePlace
 from paxos_ray.machines.values.argument_kinds import rows_of
 
@@ -73,13 +74,14 @@ class ObjectRegistry:
     __slots__ = (
         *("_alarms", "_classes", "_always_notified", "_pending_ends", "_deployed", "_kinds"),
         *("_listeners", "_machines", "_owners", "failures", "services", "keys", "messages"),
-        *("changed", "change_count", "stored"),
+        *("changed", "change_count", "stored", "_rate_limiters"),
     )
 
     def __init__(self, services: ObjectServices, stored: StoredTables | None) -> None:
         self.stored = stored
         self._machines: dict[str, Machine] = {}
         self._deployed: dict[str, DeployedObject] = {}
+        self._rate_limiters: dict[str, RateLimiter] = {}
         self._classes = ClassCache()
         self._kinds: dict[str, str] = {}
         self._listeners: list[str] = []  # names of objects with `session_ended`, sorted
@@ -170,10 +172,13 @@ class ObjectRegistry:
         self.messages.deliver(stamp, apply)
 
     def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
-        """Tell every group's rate limits how far `set_clock` is about to move the wall clock."""
+        """Tell all rate limits how far `set_clock` is about to move the wall clock."""
         for name, store in self.messages.stores.items():
             store.note_clock_jump(jump_ms, stamp)
             self._note_change(name)
+        for name, limiter in self._rate_limiters.items():
+            limiter.note_clock_jump(jump_ms, stamp)
+            self._set_alarm_of(name)
 
     def set_clock(self, clock: ClockSetting | None) -> None:
         """Set the wall clock, which determines when some durable actor timers are due."""
@@ -455,6 +460,7 @@ class ObjectRegistry:
         if isinstance(machine, Standard):
             machine.discard()
         self._deployed.pop(name, None)
+        self._rate_limiters.pop(name, None)
         self.messages.stores.pop(name, None)
         self._alarms.due.pop(name, None)
         self._always_notified.pop(name, None)
@@ -528,6 +534,8 @@ class ObjectRegistry:
             self._deployed[name] = machine
         else:
             self._machines[name] = machine
+            if isinstance(machine, RateLimiter):
+                self._rate_limiters[name] = machine
         self.messages.note_created(name, machine)
         if _has_hook(machine, "session_ended"):
             insort(self._listeners, name)
@@ -548,8 +556,8 @@ class ObjectRegistry:
 
     @property
     def uses_clock(self) -> bool:
-        """Whether any user object or actor store exists."""
-        return bool(self._deployed or self.messages.stores)
+        """Whether any user object, actor store or rate limiter exists."""
+        return bool(self._deployed or self.messages.stores or self._rate_limiters)
 
     @property
     def has_session_listeners(self) -> bool:

@@ -200,9 +200,9 @@ class Replica:
         return HookContexts(self.applied, self.last_stamp, events, self.level, self.clock, step)
 
     def needs_clock(self, body: object = None) -> bool:
-        """Return whether user code may read the wall clock in the next entry, given its body.
+        """Return whether the next entry may depend on the wall clock, given its body.
 
-        An island with no deployed objects does not need `SetClock`.
+        An island with no deployed objects or rate limiters does not need `SetClock`.
         """
         return self.level >= Feature.WALL_CLOCK and (self._objects.uses_clock or may_deploy(body))
 

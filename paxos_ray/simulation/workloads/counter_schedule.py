@@ -80,20 +80,28 @@ class CounterSchedule(Schedule):
         found = find_violations(replay, self.clients.attempts())
         if found:
             raise Violation("exactly once", "; ".join(found[:3]))
-        applications = {
+        for id, application in self._current_applications().items():
+            self._compare(id, application, replay)
+        self._compare_citizens()
+        self._check_history(replay)
+
+    def _current_applications(self) -> dict[str, ReplicaApplication]:
+        """Return the applications of the citizens that have applied the whole log, by ID."""
+        return {
             citizen.id: citizen.application
             for citizen in self.world.living()
             if citizen.stateful and citizen.application.state.applied == self.global_log.tip
             if isinstance(citizen.application, ReplicaApplication)
         }
-        for id, application in applications.items():
-            self._compare(id, application, replay)
+
+    def _compare_citizens(self) -> None:
+        """Check that the citizens have the same state and published the same events."""
+        applications = self._current_applications()
         digests = {application.replica.digest() for application in applications.values()}
         if len(digests) > 1:
             detail = f"the citizens have {len(digests)} different states at {self.global_log.tip}"
             raise Violation("one state", detail)
         _compare_events({id: application.ring for id, application in applications.items()})
-        self._check_history(replay)
 
     def _compare(self, id: str, application: ReplicaApplication, replay: ReferenceReplay) -> None:
         """Compare a citizen's state with the log."""

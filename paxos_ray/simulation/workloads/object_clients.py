@@ -106,7 +106,21 @@ def _create(kind: str) -> Operation:
     return "", "create", (kind, kind)
 
 
-class ObjectClients(SessionClients):
+class LevelClients(SessionClients):
+    """Clients that can raise the feature level, as a coordinator would."""
+
+    def _raise_level(self, leader: SimulatedCitizen) -> bool:
+        """Return whether the leader is at the highest feature level, proposing it if not."""
+        assert isinstance(leader.application, ReplicaApplication)
+        if leader.application.replica.level == LEVEL:
+            return True
+        government = leader.legislator.government
+        assert government is not None
+        self.network.write(leader, encode_raise(LEVEL, sorted(government.citizens)))
+        return False
+
+
+class ObjectClients(LevelClients):
     """Clients that use objects whose `kinds` are chosen by the seed.
 
     This class also writes the entries that a coordinator would, to raise the feature level and
@@ -152,13 +166,3 @@ class ObjectClients(SessionClients):
                     client.submit(write)
             if self._restarts and random.random() < RESTART_RATE:
                 random.choice(self.members).restart(leader)
-
-    def _raise_level(self, leader: SimulatedCitizen) -> bool:
-        """Return whether the leader is at the highest feature level, proposing it if not."""
-        assert isinstance(leader.application, ReplicaApplication)
-        if leader.application.replica.level == LEVEL:
-            return True
-        government = leader.legislator.government
-        assert government is not None
-        self.network.write(leader, encode_raise(LEVEL, sorted(government.citizens)))
-        return False

@@ -27,6 +27,7 @@ STATE_QUERIES: dict[str, tuple[tuple[Any, ...], ...]] = {
     "lock": (("holder",), ("waiters",)),
     "map": (("revision",), ("range",), ("entry", "a"), ("entry", "b"), ("entry", "c")),
     "queue": (("size",), ("peek", 1_000), ("deliveries",), ("waiters",), ("limit",)),
+    "rate_limiter": (("limit",), ("usage",), ("waiters",)),
     "semaphore": (("limit",), ("available",), ("holders",), ("waiters",)),
     "sequence": (("next",),),
     "set": (("members",), ("size",)),

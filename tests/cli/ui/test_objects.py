@@ -134,6 +134,14 @@ def test_a_lock_shows_its_holder_and_those_that_wait(shop: Any, page: Page) -> N
     assert page.rows("door", "Waiting for the lock")[0][:2] == ["2", "'bob'"]
 
 
+def test_a_rate_limiter_shows_its_usage_and_waiters(shop: Any, page: Page) -> None:
+    shop.rate_limiter("llm", 9_000, period_s=60).acquire(8_000, key="ann")
+    shop._client.write(("llm", "rate_limiter.acquire", (2_000, "ann"))).result()
+    assert page.sheet("llm")["Rate"] == "9,000 per 60 s"
+    assert page.rows("llm", "Usage") == [["'ann'", "8,000", "2,000"]]
+    assert page.rows("llm", "Waiting for quota")[0][:3] == ["2", "'ann'", "2,000"]
+
+
 @pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_actors_and_their_messages_are_shown_without_running_their_code(
     shop: Any, page: Page, monkeypatch: pytest.MonkeyPatch

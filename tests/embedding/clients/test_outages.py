@@ -26,6 +26,22 @@ NO_WORKER = "no worker is running island 'shop'"
 STOPS = pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL], ids=lambda how: how.name)
 
 
+@STOPS
+def test_a_wait_for_quota_survives_a_restart(shop, how):
+    shop.start_worker()
+    tokens = shop.attach().rate_limiter("llm", 10, period_s=3_600)
+    tokens.acquire(10)
+    with ThreadPoolExecutor() as pool:
+        wait = pool.submit(tokens.acquire, 4, timeout_s=SOON_S)
+        until(tokens.waiters)
+        shop.stop_worker(how)
+        shop.start_worker()
+        assert tokens.usage() == [("", 10, 4)]
+        tokens.resize(15, 3_600)
+        wait.result()
+    assert tokens.available() == 1
+
+
 def test_calls_wait_for_the_first_worker_to_deploy_their_group(shop):
     orders = shop.attach().actors("orders")
 

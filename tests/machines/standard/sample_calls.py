@@ -14,6 +14,10 @@ TWICE = {
         *(("request_kept", "a", 0, None, 100), ("take",), ("answer", 4, ["result"])),
         *(("claim", 50), ("request_kept", "b", 0, None, 100), ("claim",)),
     ],
+    "rate_limiter": [
+        *(("configure", 5, 0.1), ("acquire", 2), ("report", 1), ("acquire", 3), ("acquire", 1)),
+        *(("acquire", 5, "ann"), ("acquire", 1, "ann"), ("cancel", 4)),
+    ],
     "sequence": [("reserve", 5)],
     "list": [("extend", ["x", [1]]), ("appendleft", None)],
     "set": [("add_many", ["x", [1], 1, True])],

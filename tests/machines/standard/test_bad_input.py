@@ -135,6 +135,15 @@ BAD: dict[str, dict[str, list[tuple[Any, ...]]]] = {
         "request": [(), (object(),), (1, 1.0), (1, 0, -1)],
         "answer": [(1,), (1, object()), (-1, None)],
     },
+    "rate_limiter": {
+        "acquire": [(0,), (True,), (1.0,), (6,), (1, None), (1, 7), (1, "", 1)],
+        "estimate": [(), (0, ""), (1, None)],
+        **{key: [(), *((t,) for t in TOKEN)] for key in ("claim", "report", "cancel")},
+        **{
+            key: [(5,), (0, 1), (True, 1), (5, 0), (5, "1"), (5, True), (5, float("nan")), (5, 4e7)]
+            for key in ("configure", "resize")
+        },
+    },
     "sequence": {
         "reserve": [(0,), (-1,), (True,), (1.0,), (1, 1)],
         "advance": [(), (-1,), (True,), (None,)],

@@ -21,8 +21,8 @@ class Twins:
 
     def __init__(self, machine: type[Standard]) -> None:
         self.machine = machine()
-        self.model = MODELS[machine.kind]
-        self.state = self.model.initial
+        self.model: Any = MODELS.get(machine.kind)  # a rate limiter has none
+        self.state = self.model and self.model.initial
         self.now = 1_000
         self.entry = 0
 

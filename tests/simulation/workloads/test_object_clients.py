@@ -56,9 +56,8 @@ def test_clients_of_objects_get_correct_results() -> None:
         replay = Replay(schedule.global_log.entries[p] for p in schedule.global_log.chain)
         ended.update(ending.method for ending in replay.endings)
         check_invariants(schedule, replay)
-    least = {
-        machine.kind: 20 if machine.kind in HIGHEST_LEVEL_KINDS else 100 for machine in STANDARD
-    }
+    kinds = {machine.kind for machine in STANDARD} - {"rate_limiter"}  # it has its own workload
+    least = {kind: 20 if kind in HIGHEST_LEVEL_KINDS else 100 for kind in kinds}
     assert all(used[kind] > count for kind, count in least.items()), used
     methods = ("deploy", "retire", "upgrade", "transfer", "earmark", "settle", "raffle")
     errors = ("Overdrawn", "NotYours", "UnknownObject", "AlreadyDeployed")

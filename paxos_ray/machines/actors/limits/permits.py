@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from sys import maxsize
 from typing import Any, Final
 
-from paxos_ray.machines.actors.limits.rate_clock import RateClock
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_RUNS,
     MINUTE_MS,
@@ -28,11 +27,11 @@ from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import natural
+from paxos_ray.machines.standard.rate_clock import RateClock, row_ms
 from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-_ROWS_PER_PERIOD: Final = 50  # part of `Feature.WALL_CLOCK_RATES`
-_EARLIER_ROWS_PER_PERIOD: Final = 1_000  # below that level, if the period is longer than a minute
+_EARLIER_ROWS_PER_PERIOD: Final = 1_000  # below `Feature.WALL_CLOCK_RATES`, for periods over 60 s
 
 
 class ActorPermits:
@@ -163,8 +162,8 @@ class ActorPermits:
         """
         now_ms = self.clock.time_at(context.stamp)
         earlier = 0
-        if row_ms := _row_ms(period_ms, context.level):
-            recent: Any = (scope, now_ms - now_ms % row_ms), (scope, maxsize)
+        if interval_ms := _row_ms(period_ms, context.level):
+            recent: Any = (scope, now_ms - now_ms % interval_ms), (scope, maxsize)
             earlier = sum(1 + row.value for _, row in self._starts.items(*recent))
             self._starts.clear(*recent)
         self._starts.put((scope, now_ms, self.next_ticket()), (earlier,))
@@ -222,5 +221,5 @@ class ActorPermits:
 def _row_ms(period_ms: int, level: int) -> int:
     """Return the length of the interval whose starts share a row, or 0 for no sharing."""
     if level >= Feature.WALL_CLOCK_RATES:
-        return (period_ms + _ROWS_PER_PERIOD - 1) // _ROWS_PER_PERIOD
+        return row_ms(period_ms)
     return period_ms // _EARLIER_ROWS_PER_PERIOD if period_ms > MINUTE_MS else 0

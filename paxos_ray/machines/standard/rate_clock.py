@@ -9,6 +9,11 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+MIN_PERIOD_S: Final = 0.001
+MAX_PERIOD_S: Final = 366 * 86_400
+
+_ROWS_PER_PERIOD: Final = 50  # part of `Feature.WALL_CLOCK_RATES`
+
 _SKEW_MS: Final = 60_000
 """The allowed clock skew between leaders. Part of `Feature.WALL_CLOCK_RATES`."""
 
@@ -50,3 +55,8 @@ class RateClock(NamedTuple):
             setback_ms=max(-gain_ms, 0),
             setback_stamp=stamp if jump_ms < 0 else self.setback_stamp,
         )
+
+
+def row_ms(period_ms: int) -> int:
+    """Return the length of the interval whose starts or grants share a row."""
+    return (period_ms + _ROWS_PER_PERIOD - 1) // _ROWS_PER_PERIOD

@@ -1,0 +1,161 @@
+"""The rules of the rate limiter, on a log whose stamps the tests choose."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from paxos_ray import InvalidArguments
+from paxos_ray.machines import LEVEL, encode_close, encode_pass, encode_raise, value_of
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import encode_clock
+from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
+
+DAY_MS = 86_400_000
+
+
+class Caller(Shop):
+    """A session that uses the limiter `x`."""
+
+    def change(self, method: str, *arguments: Any) -> Any:
+        return value_of(*self.send(("x", f"rate_limiter.{method}", arguments)))
+
+    def read(self, method: str, *arguments: Any) -> Any:
+        return self.replica.query("x", f"rate_limiter.{method}", arguments)
+
+    def use(self, amount: int, key: str = "") -> None:
+        is_granted, ticket, _ = self.change("acquire", amount, key)
+        assert is_granted
+        self.change("report", ticket)
+
+    def at(self, stamp: int) -> None:
+        self.log.append(encode_pass(), stamp)
+        self.twin()
+
+
+@pytest.fixture
+def ann(log: ScriptedLog) -> Caller:
+    """A caller of a limiter that grants 10 per second."""
+    log.append(encode_raise(LEVEL, ()))
+    caller = Caller(log)
+    caller.change("configure", 10, 1)
+    return caller
+
+
+def test_the_previous_level_rejects_it_as_the_previous_release_does(log: ScriptedLog) -> None:
+    log.append(encode_raise(Feature.RATE_LIMITERS - 1, ()))
+    with pytest.raises(InvalidArguments) as raised:
+        Caller(log).change("configure", 10, 1)
+    assert str(raised.value) == (
+        "there is no kind 'rate_limiter', only counter, barrier, election, lock, map, queue, "
+        "semaphore, sequence, list, set, actors"
+    )
+
+
+def test_the_period_begins_when_the_caller_has_received_the_grant(ann: Caller) -> None:
+    _, ticket, _ = ann.change("acquire", 10)
+    ann.at(5_000)
+    assert ann.read("available") == 0
+    ann.change("report", ticket)
+    assert ann.replica.due() == 6_001
+    ann.at(6_000)
+    assert ann.read("available") == 0
+    ann.at(6_001)
+    assert ann.read("available") == 10
+
+
+def test_a_claimed_grant_counts_from_the_end_of_its_session(ann: Caller, log: ScriptedLog) -> None:
+    ann.change("acquire", 10)
+    log.append(encode_close(ann.session), 3_000)
+    ann.at(4_000)
+    assert ann.read("available") == 0
+    ann.at(4_001)
+    assert ann.read("available") == 10
+
+
+def test_a_dead_waiters_offer_goes_to_the_next_waiter(ann: Caller, log: ScriptedLog) -> None:
+    dead = Caller(log)
+    ann.use(10)
+    _, offered, _ = dead.change("acquire", 10)
+    dead.change("acquire", 10)
+    _, ticket, _ = ann.change("acquire", 10)
+    ann.at(1_001)
+    assert ann.read("state", ticket) == ("waiting", 1)
+    assert ann.change("claim", offered) == "gone", "it belongs to another session"
+    log.append(encode_close(dead.session))
+    assert ann.change("claim", ticket) == "granted"
+
+
+def test_a_small_request_does_not_overtake_but_another_key_does(ann: Caller) -> None:
+    ann.use(6)
+    _, large, _ = ann.change("acquire", 5)
+    is_granted, small, _ = ann.change("acquire", 1)
+    assert not is_granted
+    ann.use(10, "bob")
+    ann.change("cancel", large)
+    assert ann.read("state", small) == ("granted", 0)
+
+
+def test_a_busy_key_has_few_rows_and_an_idle_key_has_none(ann: Caller, log: ScriptedLog) -> None:
+    ann.change("resize", 10_000, 1)
+    limiter: Any = ann.replica._objects.standard("x")
+    for log.stamp in range(1_000):
+        ann.use(1)
+    assert len(limiter._uses) == 50
+    for number in range(1_500):
+        ann.use(1, str(number))
+    while ann.replica.due() < 10_000:
+        ann.at(ann.replica.due())
+    assert not any((limiter._uses, limiter._by_time, limiter._usage, limiter._requests))
+    assert not limiter._owned._owned
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_delay_ends_when_the_request_is_granted(ann: Caller, seed: int) -> None:
+    random = Random(seed)
+    for _ in range(40):
+        amount = random.randint(1, 10)
+        is_granted, ticket, delay_ms = ann.change("acquire", amount, "", False)
+        if is_granted:
+            ann.change("report", ticket)
+        else:
+            ann.at(ann.log.stamp + delay_ms - 1)
+            assert ann.read("available") < amount
+            ann.at(ann.log.stamp + 1)
+            ann.use(amount)
+        ann.at(ann.log.stamp + random.randrange(300))
+
+
+def test_the_delay_includes_the_wait_queue(ann: Caller) -> None:
+    ann.use(10)
+    ann.change("acquire", 10)
+    ann.at(400)
+    assert ann.change("acquire", 1, "", False) == (False, None, 601 + 1_001)
+
+
+def test_resizing_keeps_what_was_used_and_serves_the_waiters(ann: Caller) -> None:
+    ann.use(10)
+    _, large, _ = ann.change("acquire", 9)
+    _, small, _ = ann.change("acquire", 2)
+    assert ann.change("resize", 5, 2) == (10, 1)
+    assert ann.read("state", large) == ("gone", 0)
+    ann.at(2_000)
+    assert ann.read("state", small) == ("waiting", 0)
+    ann.change("resize", 12, 2)
+    assert ann.read("state", small) == ("granted", 0)
+
+
+def test_downtime_counts_but_a_clock_that_is_set_back_does_not(ann: Caller) -> None:
+    assert ann.replica.needs_clock()
+    ann.change("resize", 10, 86_400)
+    ann.log.append(encode_clock(10 * DAY_MS, bytes(16)))
+    ann.use(10)
+    for offset_ms in (5 * DAY_MS, 10 * DAY_MS, 11 * DAY_MS):
+        ann.log.append(encode_clock(offset_ms, bytes(16)))
+        assert ann.read("available") == 0
+    assert ann.twin().due() == 60_001, "the first minute may be clock skew"
+    ann.at(60_001)
+    assert ann.read("available") == 10

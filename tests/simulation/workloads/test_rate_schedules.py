@@ -1,0 +1,16 @@
+"""Clients receive no more than a limiter's rate in any period, whatever the faults."""
+
+from __future__ import annotations
+
+from paxos_ray.simulation import Tally, Workload, run_schedule
+from paxos_ray.simulation.workloads.rate_schedule import KEYS, RATE
+
+
+def test_a_few_schedules_keep_the_bound_over_many_periods() -> None:
+    tally = Tally()
+    for seed in range(5):
+        summary = run_schedule(seed, workload=Workload.RATES)
+        assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
+        tally.add(summary)
+    assert tally.deeds["quota is granted"] > tally.schedules * len(KEYS) * RATE
+    assert tally.changes["election"]
