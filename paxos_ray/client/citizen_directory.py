@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from typing import Any
 
 from paxos_ray import real_time
@@ -14,6 +15,9 @@ from paxos_ray.retry import spawn
 
 AVOID_S = 2.0
 """How long a citizen is avoided after it was dropped."""
+
+RELAY_AFTER_S = 1.0
+"""How long a lookup may take before calls go through the relay. Lookups need Ray's head node."""
 
 
 async def result_of(process: RemoteProcess, method: str, *arguments: Any, limit_s: float) -> Any:
@@ -45,6 +49,7 @@ class CitizenDirectory:
     def __init__(self, link: Link) -> None:
         self._link = link
         self._processes: dict[str, RemoteProcess] = {}
+        self._lookups: dict[str, asyncio.Future[RemoteProcess | None]] = {}
         self._avoided_until: dict[str, float] = {}  # citizen ID -> monotonic time
 
     async def ids(self) -> tuple[str, ...]:
@@ -87,11 +92,28 @@ class CitizenDirectory:
         return await result_of(await self._process(id), method, *arguments, limit_s=limit_s)
 
     async def _process(self, id: str) -> RemoteProcess:
-        process = self._processes.get(id) or await self._look_up(id)
+        process = self._processes.get(id)
+        if process is not None:
+            return process
+        lookup = self._lookups.get(id)
+        if lookup is None:
+            lookup = self._lookups[id] = asyncio.ensure_future(self._look_up(id))
+            lookup.add_done_callback(partial(self._on_lookup, id))
+            await asyncio.wait([lookup], timeout=RELAY_AFTER_S)
+        while not lookup.done():
+            if (relayed := self._link.relayed_citizen(id)) is not None:
+                return relayed
+            await asyncio.wait([lookup], timeout=RELAY_AFTER_S)
+        process = lookup.result()
         if process is None:
             raise ProcessLost(f"citizen {id} cannot be found")
-        self._processes[id] = process
         return process
+
+    def _on_lookup(self, id: str, lookup: asyncio.Future[RemoteProcess | None]) -> None:
+        del self._lookups[id]
+        if not lookup.cancelled() and lookup.exception() is None:
+            if (process := lookup.result()) is not None:
+                self._processes[id] = process
 
     async def _look_up(self, id: str) -> RemoteProcess | None:
         return await in_thread(self._link.citizen, id)

@@ -27,7 +27,7 @@ from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import IslandClient, IslandId, home, home_client
 from paxos_ray.client.interfaces import DISTANT_S, Caller, CallFailed, Link, ProcessEnded
-from paxos_ray.client.leader_calls import Inquiry, LeaderCall, LeaderCalls
+from paxos_ray.client.leader_calls import OPEN, Inquiry, LeaderCall, LeaderCalls
 from paxos_ray.client.level_gate import LevelGate
 from paxos_ray.client.reads.read_batches import Consistency
 from paxos_ray.client.reads.replica_reads import ReadAccess, ReplicaReads
@@ -576,6 +576,10 @@ class Client(IslandClient):
         if call not in self._calls.open:
             if error is None:
                 self._on_late_answer(call, relay, sealed)
+            return
+        if call.method == OPEN and self.link.defer_until_line(
+            partial(self._on_answer, call, relay, sealed, error)
+        ):
             return
         if call.queries and isinstance(error, Malformed):
             self._calls.refused(call, error)

@@ -368,6 +368,15 @@ class Link(Protocol):
         Called on the event loop whenever the session or the relay may have changed.
         """
 
+    def defer_until_line(self, callback: Callable[[], None]) -> bool:
+        """Return whether `report_session` needs a line that is still being opened.
+
+        If so, `callback` is called soon, on the event loop, and later calls return False.
+        """
+
+    def relayed_citizen(self, id: str) -> RemoteProcess | None:
+        """Return a citizen whose read-only calls go through the relay, if that is possible."""
+
     def pinned(self) -> Link:
         """Return a link that is tied to the current coordinator and ends when it exits."""
 

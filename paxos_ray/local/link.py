@@ -183,6 +183,14 @@ class LocalLink(Link):
         pass
 
     @override
+    def defer_until_line(self, callback: Callable[[], None]) -> bool:
+        return False
+
+    @override
+    def relayed_citizen(self, id: str) -> None:
+        return None
+
+    @override
     def pinned(self) -> LocalLink:
         return self
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from typing_extensions import override
@@ -18,7 +18,7 @@ from typing_extensions import override
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import Backoff, spawn
-from paxos_ray.transport.line_rpc import Done, send_echo
+from paxos_ray.transport.line_rpc import ASK_CITIZEN, Done, send_echo
 from paxos_ray.transport.peer import LinePolicy, Peer, try_connect
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.reports import Introduction
@@ -132,6 +132,17 @@ async def _echoes(line: Line) -> bool:
             async with asyncio.timeout(ECHO_AFTER_S):
                 await echoed.wait()
     return echoed.is_set()
+
+
+class RelayedCitizen(NamedTuple):
+    """A citizen that Ray cannot look up right now, called over the line to a relay."""
+
+    relay: Peer
+    id: str
+
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """See `RemoteProcess.ask`."""
+        self.relay.ask(ASK_CITIZEN, (self.id, method, arguments), done)
 
 
 class CitizenPeers:

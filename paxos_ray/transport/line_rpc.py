@@ -28,6 +28,9 @@ ECHO = "echo"
 WATCH = "watch_session"
 """A relay's method since 0.17. Its arguments are a session or None, and a `ProcessTree`."""
 
+ASK_CITIZEN = "ask_citizen"
+"""A relay's method since 0.17. Its arguments are a citizen's ID, a method and its arguments."""
+
 Done = Callable[[Any, Exception | None], None]
 """A callback that receives a call's result or error."""
 

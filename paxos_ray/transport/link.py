@@ -26,10 +26,11 @@ from paxos_ray.client.steps import (
 from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.core.position import Position
 from paxos_ray.transport import object_refs
-from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers
+from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers, RelayedCitizen
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.hosts import RayHosts
 from paxos_ray.transport.large_values import RayValueStores
+from paxos_ray.transport.line_rpc import ASK_CITIZEN
 from paxos_ray.transport.lookup import (
     FOREIGN_ROOT,
     holds_name,
@@ -138,6 +139,10 @@ class RayLink(RayConnection):
     def report_session(self, session: Position | None) -> None:
         """See `Link.report_session`."""
         self._relay_lines.report_session(session)
+
+    def defer_until_line(self, callback: Callable[[], None]) -> bool:
+        """See `Link.defer_until_line`."""
+        return self._relay_lines.defer_until_line(callback)
 
     def pinned(self) -> RayLink:
         """Return a link that is tied to the current coordinator and shares the citizen lines."""
@@ -262,6 +267,13 @@ class RayLink(RayConnection):
         if not holds_name(self.island, self.coordinator):
             return ()  # another island has taken the name
         return tuple(name.removeprefix(CITIZEN) for name in found if name.startswith(CITIZEN))
+
+    def relayed_citizen(self, id: str) -> RelayedCitizen | None:
+        """See `Link.relayed_citizen`."""
+        for relay in (self.relay, self.failover.deputy):
+            if relay is not None and relay.line is not None and ASK_CITIZEN in relay.line.methods:
+                return RelayedCitizen(relay, id)
+        return None
 
     def citizen(self, id: str) -> CitizenPeer | None:
         """Return a citizen by ID, or None if it does not exist or Ray cannot find it right now."""

@@ -44,6 +44,9 @@ MAX_RECONNECT_DELAY_S = 30.0
 MAX_RESTART_DELAY_S = 0.3
 """The maximum backoff once a line has been open, since a lost coordinator is back in a second."""
 
+FIRST_LINE_TIMEOUT_S = 0.5
+"""How long a worker's first session waits for the line. Without it, nobody watches the worker."""
+
 _AskReport = Callable[[Peer], Awaitable[Progress | DeputyReport]]
 """Asks a relay, through Ray, for the report that contains its line address."""
 
@@ -73,6 +76,8 @@ class RelayLines:
         self.session: Position | None = None
         """The argument of the last `report_session` call."""
         self._reported: dict[Line, Position] = {}
+        self.first_attempt = asyncio.Event()
+        """Set once the first line is open, or is no longer expected."""
 
     async def keep(self, on_lost: Callable[[], None]) -> None:
         """Keep both lines open. Calls `on_lost` when the coordinator appears to have exited."""
@@ -152,6 +157,20 @@ class RelayLines:
                 call_by_line(line, relay.credentials, WATCH, arguments, lambda *_: None)
         self._reported = wanted
 
+    def defer_until_line(self, callback: Callable[[], None]) -> bool:
+        """See `Link.defer_until_line`."""
+
+        async def call_later() -> None:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.first_attempt.wait(), FIRST_LINE_TIMEOUT_S)
+            self.first_attempt.set()
+            callback()
+
+        if self.first_attempt.is_set() or process_tree() is None:
+            return False
+        spawn(call_later())
+        return True
+
     def in_use(self, relay: Peer) -> bool:
         """Return whether `relay` is still the client's coordinator or deputy."""
         failover = self._failover()
@@ -226,7 +245,9 @@ class _RelayLinePolicy(LinePolicy):
             if isinstance(translated := translate_error(error), ProcessEnded):
                 raise translated from None
             return None
-        return None if report.line is None else await try_connect(report.line)
+        line = None if report.line is None else await try_connect(report.line)
+        self.lines.first_attempt.set()
+        return line
 
     @override
     async def supervise(self, line: Line) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import operator
 import os
+import threading
 import time
 from concurrent.futures import Future
 
@@ -15,6 +16,7 @@ from ray.exceptions import TaskCancelledError
 import paxos_ray
 from paxos_ray.client import blocking
 from paxos_ray.transport import task_waits
+from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.ray_internals import node_cpus
 from tests.support.soon import SOON_S, until
 
@@ -211,3 +213,29 @@ def time_out_on_future():
 
 def test_a_task_waits_for_a_future_like_any_other_process(island):
     assert ray.get(time_out_on_future.remote(), timeout=SOON_S)
+
+
+@ray.remote
+class Stranded:
+    """A process in which Ray never finds a citizen, as when the head node is down."""
+
+    def __init__(self, lookups):
+        def never_find(*_):
+            lookups.increment()
+            threading.Event().wait()
+
+        RayLink.citizen = never_find
+
+    def take(self, queue):
+        with queue.taking() as job:
+            return job.value
+
+
+def test_a_wait_ends_although_no_citizen_can_be_looked_up(island):
+    queue = island.queue("stranded")
+    consumer = Stranded.remote(island.counter("lookups"))
+    taken = consumer.take.remote(queue)
+    until(island.counter("lookups").value)
+    time.sleep(0.5)  # the consumer checks its request once before it relies on events
+    queue.put("item")
+    assert ray.get(taken, timeout=SOON_S) == "item"

@@ -19,6 +19,7 @@ import ray
 from ray.exceptions import RayError
 from typing_extensions import override
 
+from paxos_ray.client.interfaces import ProcessLost
 from paxos_ray.coordinator.relaying.dead_clients import DeadClients
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.failure_handler import FailureHandler
@@ -27,8 +28,8 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.lines.line import Line, connect
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.retry import Backoff
-from paxos_ray.transport.line_rpc import WATCH, line_methods
-from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, LinePolicy
+from paxos_ray.transport.line_rpc import ASK_CITIZEN, WATCH, line_methods
+from paxos_ray.transport.peer import CONNECT_TIMEOUT_S, LinePolicy, Peer
 from paxos_ray.wire import messages
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import LineAddress
@@ -107,12 +108,14 @@ async def _current_line_address(member: Member) -> LineAddress | None:
 
 def client_server(
     submit: Callable[[str, bytes, ResultSink], None],
+    citizen: Callable[[str], Any | None],
     credentials: Credentials,
     **others: Callable[..., Any],
 ) -> LineServer:
     """Return a server that passes client reads and writes to `submit`.
 
-    See `Router.submit`. `others` holds additional methods to serve.
+    See `Router.submit`. `citizen` returns the actor with a given ID, if it is known. `others` holds
+    additional methods to serve.
     """
 
     def write(body: bytes, respond: Respond) -> None:
@@ -125,9 +128,18 @@ def client_server(
         assert server.caller is not None
         dead_clients.watch(server.caller, session, tree)
 
+    async def ask_citizen(id: str, method: str, arguments: tuple[Any, ...]) -> Any:
+        actor = citizen(id)
+        if actor is None:
+            raise ProcessLost(f"citizen {id} cannot be found")
+        try:  # through Ray, so that a long poll does not occupy the line that carries pulses
+            return await getattr(Peer(actor, credentials), method).remote(*arguments)
+        except RayError:  # the client would take a dead actor for the relay
+            raise ProcessLost(f"citizen {id} cannot be reached") from None
+
     dead_clients = DeadClients(submit)
-    methods: dict[str, Callable[..., Any]] = {"write": write, "read": read, WATCH: watch, **others}
-    server = LineServer(line_methods(credentials, methods))
+    others |= {"write": write, "read": read, WATCH: watch, ASK_CITIZEN: ask_citizen}
+    server = LineServer(line_methods(credentials, others))
     return server
 
 

@@ -14,6 +14,8 @@ import ray
 import paxos_ray
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.coordinator.relaying import dead_clients
+from paxos_ray.transport import relay_lines
+from paxos_ray.transport.peer import try_connect
 from paxos_ray.transport.process_exits import EXIT_TIMEOUT_S
 from paxos_ray.transport.ray_calls import named
 from paxos_ray.transport.worker_process import process_tree
@@ -39,7 +41,6 @@ class Holder:
     def acquire(self, lock):
         self.island = paxos_ray.attach(NAME)
         self.island.lock(lock).acquire()
-        self.await_report()
         return os.getpid()
 
     def await_report(self):
@@ -50,6 +51,14 @@ class Holder:
     @property
     def lines(self):
         return self.island._client.link._relay_lines
+
+    def delay_lines(self):
+        async def connect_slowly(address):
+            await asyncio.sleep(1)
+            return await try_connect(address)
+
+        relay_lines.try_connect = connect_slowly
+        relay_lines.FIRST_LINE_TIMEOUT_S = SOON_S
 
     def close_line(self):
         shared_loop().call_soon_threadsafe(self.island._client.link.relay.line.close)
@@ -86,6 +95,14 @@ def test_the_retry_of_a_crashed_task_gets_its_queue_item(island):
     queue = island.queue("crashes")
     queue.put("item")
     assert call(take_and_crash_once, queue, island.counter("attempts")) == "item"
+
+
+def test_a_holder_is_watched_before_its_first_grant_even_if_its_line_is_slow(island):
+    holder = Holder.remote()
+    call(holder.delay_lines)
+    call(holder.acquire, "slow line")
+    ray.kill(holder)
+    island.lock("slow line").acquire(timeout_s=SOON_S)
 
 
 def test_a_restarted_actor_keeps_its_new_session(island):
