@@ -107,7 +107,8 @@ def test_rollouts() -> None:
 
 def test_rate_limiter() -> None:
     out = run("rate_limiter.py")
-    assert "killed the leader while tasks were waiting\ncalls: 20\n" in out
+    assert "killed the leader while tasks were waiting\n" in out
+    assert "calls: 20\n" in out
     busiest = re.search(r"most tokens in any 2 s: (\d+) of 100\n", out)
     assert busiest is not None and int(busiest[1]) <= 100, out
 

@@ -130,7 +130,6 @@ class ClientSession:
 
     def __init__(self, name: Position, pipeline_at: int = PIPELINE_AT) -> None:
         self.name = name
-        self.lifetime_s = 0.0
         self._pipeline_at = pipeline_at
         self.acknowledged = 0
         # The oldest pending batch and all later ones. Later batches are kept even if they have been

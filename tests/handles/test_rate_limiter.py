@@ -131,17 +131,28 @@ def test_a_cancelled_task_uses_no_quota(island: Any, tokens: Any, is_offered: bo
 
 
 def test_ctrl_c_leaves_the_wait_queue(tokens: RateLimiter, threads: Any) -> None:
+    interrupted = threading.Event()
+
+    def raise_once(*_: object) -> None:
+        if not interrupted.is_set():
+            interrupted.set()
+            raise KeyboardInterrupt
+
     def interrupt() -> None:
         until(tokens.waiters)
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+        # Python does not wake for a signal that arrives just before a thread blocks.
+        while not interrupted.wait(0.05):
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
 
     tokens.acquire(10)
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    handler = signal.signal(signal.SIGINT, raise_once)
     try:
-        threads.submit(interrupt)
+        interrupting = threads.submit(interrupt)
         with pytest.raises(KeyboardInterrupt):
             tokens.acquire(timeout_s=SOON_S)
+        interrupting.result()
     finally:
+        interrupted.set()
         signal.signal(signal.SIGINT, handler)
     until(lambda: tokens.usage() == [("", 10, 0)])
 

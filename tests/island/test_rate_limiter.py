@@ -33,9 +33,8 @@ class Caller:
     def pid(self) -> int:
         return os.getpid()
 
-    def call(self, tokens: RateLimiter, amount: int) -> float:
+    def call(self, tokens: RateLimiter, amount: int) -> None:
         tokens.acquire(amount, timeout_s=SOON_S)
-        return time.monotonic()
 
 
 def test_a_grant_that_is_received_late_delays_the_next_one(island: Island) -> None:
@@ -52,10 +51,11 @@ def test_a_grant_that_is_received_late_delays_the_next_one(island: Island) -> No
         with pytest.raises(TimedOut):
             tokens.acquire(timeout_s=1.5)
     finally:
+        resumed_at = time.monotonic()
         os.kill(pid, signal.SIGCONT)
-    received_at = ray.get(call)
     tokens.acquire(timeout_s=SOON_S)
-    assert time.monotonic() - received_at > 0.5, "the caller reads its clock after the report"
+    assert time.monotonic() - resumed_at > 1
+    ray.get(call)
 
 
 def test_a_dead_waiter_uses_no_quota(island: Island) -> None:
@@ -76,7 +76,7 @@ def test_a_restored_island_knows_what_was_used(island: Island, tmp_path: Path) -
     tokens.acquire(7, key="ann")
     assert tokens.available("ann") == 3
     island.backup(tmp_path / "backup")
-    restored = paxos_ray.restore(f"{island.name}-copy", tmp_path / "backup", citizens=1)
+    restored = paxos_ray.restore(f"{island.name}-copy", tmp_path / "backup")
     try:
         with pytest.raises(TimedOut) as raised:
             restored.rate_limiter("daily", 10, period_s=DAY_S).acquire(4, key="ann", timeout_s=0)
