@@ -40,7 +40,7 @@ _TOPICS = {
 
 _OUTCOMES = {
     "elected": "The others elected a new leader.",
-    "joined": "A new replica took its place.",
+    "joined": "A replacement replica joined.",
     "host_started": "A new host took its place and resumed from the stored state.",
     "returned": "It is responding again.",
     "restarted": "It was restarted from its disk.",

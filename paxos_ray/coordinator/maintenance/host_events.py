@@ -36,7 +36,7 @@ class HostEvents(GroupEvents):
         self._lost[name][id] = None
         self._changing.add(name)
         text = (
-            f"Host {id} of group {name!r}{self._place(node)} was lost: {how}. Its actors will "
+            f"Host {id} of group {name!r}{self._place(node)} went down: {how}. Its actors will "
             "resume from their stored state on another host."
         )
         voters = len(government.parliament) if government is not None else 0

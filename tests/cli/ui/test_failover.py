@@ -88,7 +88,7 @@ def test_the_page_tells_how_a_leader_and_a_host_died(
         os.kill(leader.pid, signal.SIGKILL)
         sees(
             rf"The leader died\.\s+{leader.id}.*elected a new leader.*Writes paused for \d.*"
-            "A new replica took its place",
+            "A replacement replica joined",
             ".recap",
         )
         time.sleep(calm_s)

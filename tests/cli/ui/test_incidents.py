@@ -26,7 +26,7 @@ def test_overlapping_failures_are_told_apart() -> None:
     events.append(event("host_started", subject="h3", replaces="h1"))
     assert told(events) == [
         "The leader died. The others elected a new leader. Writes paused for 41 ms. "
-        "A new replica took its place.",
+        "A replacement replica joined.",
         "A host of 'carts' died. A new host took its place and resumed from the stored state.",
     ]
 
