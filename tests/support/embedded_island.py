@@ -36,6 +36,7 @@ class EmbeddedIslands:
         storage = self._folder / str(len(self._made))
         with mock.patch("paxos_ray.citizen.state.TimeoutClock", FrozenClock):
             island: Any = paxos_ray.embed(name, storage=storage, **options)
+        island._running.server.has_real_time = island._client.link.has_real_time = False
         self._made.append(island)
         hosts = _Hosts(island._running)
         island.advance = hosts.advance
