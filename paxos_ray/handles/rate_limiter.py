@@ -11,7 +11,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.outages import timed_out
 from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, RequestStatus, obtain
 from paxos_ray.handles.standard import ChangeMethod, P, QueryMethod, R, StandardCall
-from paxos_ray.handles.steps import Steps, answer_to, ask, send, wait, wait_async
+from paxos_ray.handles.steps import NotSent, Steps, answer_to, ask, has_time, send, wait, wait_async
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.standard.rate_limiter import RateLimiter as Machine
 from paxos_ray.machines.values.checks import Duration
@@ -114,7 +114,12 @@ class RateLimiter(GrantingHandle):
                 yield from obtain(_QuotaSpec(self, amount, key))
             except NotHeld:
                 continue  # the limiter was resized or retired, and a new request will say which
-            return
+            except NotSent:
+                # A new process checks the feature level, which gives up during a slow failover.
+                if not (yield from has_time()):
+                    raise
+            else:
+                return
 
 
 class _QuotaSpec(RequestSpec[None]):

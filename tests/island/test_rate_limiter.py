@@ -1,4 +1,4 @@
-"""Rate limiters on Ray: a late response, a dead waiter, and a backup."""
+"""Rate limiters on Ray: a late response, dead and cancelled waiters, and a backup."""
 
 from __future__ import annotations
 
@@ -69,6 +69,22 @@ def test_a_dead_waiter_uses_no_quota(island: Island) -> None:
         ray.get(call)
     tokens.resize(20, DAY_S)
     tokens.acquire(10, timeout_s=SOON_S)
+
+
+@ray.remote(num_cpus=0)
+def call_api(tokens: RateLimiter) -> None:
+    tokens.acquire(timeout_s=SOON_S)
+
+
+def test_a_cancelled_task_leaves_the_wait_queue(island: Island) -> None:
+    tokens = island.rate_limiter("cancelled", 1, period_s=DAY_S)
+    tokens.acquire()
+    task = call_api.remote(tokens)
+    until(tokens.waiters)
+    ray.cancel(task)
+    with pytest.raises(ray.exceptions.TaskCancelledError):
+        ray.get(task)
+    until(lambda: tokens.usage() == [("", 1, 0)])
 
 
 def test_a_restored_island_knows_what_was_used(island: Island, tmp_path: Path) -> None:
