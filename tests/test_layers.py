@@ -43,6 +43,10 @@ PUBLIC |= {"paxos_ray.island.ray_connection"}
 PUBLIC |= {"paxos_ray.island.run_logs"}
 # Only commands use the embedded island of another process.
 PUBLIC |= {"paxos_ray.embedding.stored_folder"}
+# Only the command runs a gateway. Commands read addresses as `attach` does.
+PUBLIC |= {"paxos_ray.gateway.running", "paxos_ray.wire.addresses"}
+# A command waits only briefly for its gateway.
+PUBLIC |= {"paxos_ray.embedding.clients.island"}
 # Options read paths as the API does. Its public home would load the simulator.
 PUBLIC |= {"paxos_ray.storage.paths"}
 # Sizes are written as in alarms, and control characters as in logs.
@@ -88,6 +92,7 @@ STORE = ("schema", "holdings", "tables", "turns", "limits", "runs", "methods", "
 STORE += ("calls", "starts")  # for its callers
 
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "embedding", "chaos"}
+KNOWS_RAY |= {"gateway"}
 # Modules that the pure layers must not import. These get the time and random numbers from their
 # caller, and never block, so the simulator can run them.
 IMPURE = {

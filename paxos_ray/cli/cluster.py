@@ -1,7 +1,8 @@
 """Selects the Ray cluster for a command and connects to it.
 
 The order of precedence is `--address`, the `RAY_ADDRESS` environment variable, and the cluster
-running on this machine. `--address` can also be a directory. See `folders`.
+running on this machine. `--address` can also be a directory or a gateway's URL. See `folders` and
+`gateways`.
 
 Ray prints messages to stdout, which the CLI reserves for results, so they are redirected while the
 process is connected.
@@ -17,10 +18,11 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import paxos_ray
-from paxos_ray.cli import folders, local_clusters
+from paxos_ray.cli import folders, gateways, local_clusters
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.output.render import err, only_results, say
 from paxos_ray.cli.signals import exit_on_interrupt, handle_sigterm
+from paxos_ray.wire.addresses import is_gateway
 
 if TYPE_CHECKING:
     from paxos_ray import Cluster
@@ -33,25 +35,29 @@ last_used: str | None = None
 
 
 class Place(Protocol):
-    """A Ray cluster or a directory of embedded islands."""
+    """A Ray cluster, a gateway or a directory of embedded islands."""
 
     @property
     def address(self) -> str:
         """The address, in the form that `--address` accepts."""
 
 
-class _Folder(NamedTuple):
+class _OtherPlace(NamedTuple):
     address: str
 
 
 @contextmanager
 def running(address: str | None) -> Iterator[Place]:
-    """Open the directory at `address`, or connect with `on_ray` if it is a cluster."""
+    """Use the directory or gateway at `address`, or connect with `on_ray` if it is a cluster."""
     global last_used
     if folders.is_folder(address):
         last_used = None
         with folders.opened(address) as folder, only_results(sys.stderr):
-            yield _Folder(str(folder.path))
+            yield _OtherPlace(str(folder.path))
+    elif is_gateway(address):
+        last_used = None
+        with gateways.opened(address) as url, only_results(sys.stderr):
+            yield _OtherPlace(url)
     else:
         with on_ray(address) as cluster:
             yield cluster
@@ -93,6 +99,7 @@ def choose(address: str | None) -> str | None:
 
     Call this before importing Ray, which decides at import time whether to send a token.
     """
+    gateways.refuse(address)
     if address == LOCAL:
         raise CommandError(
             f"--address {LOCAL} starts a new Ray cluster, which this command cannot do, unlike "

@@ -3,32 +3,23 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeGuard
+from typing import TYPE_CHECKING
 
 import paxos_ray
+from paxos_ray.cli import gateways
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.output.render import err, say
 from paxos_ray.cli.signals import exit_on_interrupt
+from paxos_ray.wire.addresses import is_folder as is_folder
 
 if TYPE_CHECKING:
     from paxos_ray.embedding.stored_folder import StoredFolder
 
-_RAY_ADDRESS = re.compile(r"|auto|local|(?!file:)[\w+.-]+://.*|[^/]*:\d+", re.DOTALL)
-
 current: StoredFolder | None = None
 """The directory that the running command uses, if any."""
-
-
-def is_folder(address: str | None) -> TypeGuard[str]:
-    """Return whether an address is a directory, existing or not. Ray addresses have a port."""
-    if address is None or _RAY_ADDRESS.fullmatch(address):
-        return False
-    is_path = os.path.isdir(address) or address.startswith(("/", ".", "~", "file:"))
-    return is_path or ":" not in address
 
 
 @contextmanager
@@ -60,7 +51,9 @@ def opened(address: str) -> Iterator[StoredFolder]:
 
 
 def attach(name: str, secret: bytes | None) -> paxos_ray.Island:
-    """Attach to the named island in the `current` directory or on the connected cluster."""
+    """Attach to the named island in the directory, gateway or cluster that is in use."""
+    if gateways.current is not None:
+        return gateways.attach(name, secret)
     if (folder := current) is None:
         return paxos_ray.attach(name, secret=secret)
     is_first = not folder.is_attached(name)
@@ -72,6 +65,8 @@ def attach(name: str, secret: bytes | None) -> paxos_ray.Island:
 
 def islands() -> list[str]:
     """List the island names in the `current` directory or on the connected cluster."""
+    if gateways.current is not None:
+        raise CommandError("a gateway does not list its island: pass the name", Exit.USAGE)
     return paxos_ray.islands() if current is None else current.islands()
 
 
@@ -90,7 +85,11 @@ def require_program(name: str, work: str, advice: str = "start it first") -> Non
 
 
 def refuse(address: str | None, message: str, *more: str, code: Exit = Exit.REFUSED) -> None:
-    """Raise `CommandError` with these lines if the address is a directory."""
+    """Raise `CommandError` with these lines if the address is a directory.
+
+    A gateway cannot do what a directory cannot, so it is rejected too.
+    """
+    gateways.refuse(address)
     if is_folder(address):
         with opened(address):  # a mistyped address gets its own error
             raise CommandError(message, code, *more)

@@ -6,21 +6,13 @@ import asyncio
 import re
 from dataclasses import dataclass
 from hmac import compare_digest
-from ipaddress import ip_address
 
 from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from paxos_ray.cli.listeners import is_loopback
 from paxos_ray.http import problem
-
-
-def is_loopback(address: str) -> bool:
-    """Return whether a hostname or IP address always refers to this machine."""
-    try:
-        return ip_address(address.strip("[]")).is_loopback
-    except ValueError:
-        return address.lower() == "localhost"
 
 
 def ending_cleanly(app: ASGIApp) -> ASGIApp:

@@ -57,14 +57,14 @@ class Probes:
         group: str,
         secret: bytes | None,
         is_embedded: bool,
-        storage: str | None = None,
+        address: str | None = None,
         is_ray_client: bool = False,
     ) -> None:
         self._app = app
         self._island = island
         self._group = group
         self._secret = secret
-        self._storage = storage
+        self._address = address
         self._is_embedded = is_embedded
         self._is_ray_client = is_ray_client
         self._checks = {"/livez": _Check(self._is_alive), "/readyz": _Check(self._is_ready)}
@@ -99,4 +99,4 @@ class Probes:
         return any(host.slots for host in self._attach().actors(self._group).status().hosts)
 
     def _attach(self) -> paxos_ray.Island:
-        return paxos_ray.attach(self._island, storage=self._storage, secret=self._secret)
+        return paxos_ray.attach(self._island, address=self._address, secret=self._secret)

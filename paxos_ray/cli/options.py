@@ -22,8 +22,9 @@ _INTEGER = re.compile(r"[-+]?\d+(_\d+)*")
 _NEGATIVE = re.compile(r"-\.?\d")
 _VALUES = ("value", "arguments", "actor")  # the arguments that can be negative numbers
 _ADDRESS_HELP = (
-    "The Ray cluster (HOST:PORT, ray://HOST:PORT or auto), or an embedded island's directory. "
-    "Defaults to RAY_ADDRESS, then to the cluster running on this machine."
+    "The Ray cluster (HOST:PORT, ray://HOST:PORT or auto), a gateway (paxos-ray://HOST:PORT), or "
+    "an embedded island's directory. Defaults to RAY_ADDRESS, then to the cluster running on this "
+    "machine."
 )
 _CLUSTER_HELP = (
     "The Ray cluster: HOST:PORT, ray://HOST:PORT or auto. Defaults to RAY_ADDRESS, then to the "

@@ -20,6 +20,12 @@ ATTACH = "attach"
 Returns a `ClientWelcome`.
 """
 
+ATTACH_FORWARDED = "attach_forwarded"
+"""A gateway's version of `ATTACH`, after which sessions outlive the connection. Added in 0.17.
+
+Returns the fields of a `ClientWelcome`, and the worker's Python version.
+"""
+
 CALL = "call"
 """A call that carries a `Request` and returns the method's result and error."""
 

@@ -12,6 +12,7 @@ from typing_extensions import override
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.embedding.command_calls import ADMIT, Welcome
+from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
 from paxos_ray.embedding.owner_proxy import OwnerProxy
 from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.ownership import Busy
@@ -46,7 +47,9 @@ class CommandProxy(OwnerProxy):
     """
 
     def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
-        super().__init__(name, directory, credentials)
+        super().__init__(name, credentials)
+        self.directory = directory
+        self._finder = OwnerFinder(directory)
         self._visitor: Visitor | None = None
         first = self._connect(Deadline(0.0), Deadline(CONNECT_TIMEOUT_S))
         try:
@@ -82,8 +85,8 @@ class CommandProxy(OwnerProxy):
                 raise self._visitor.failure
             if not self.directory.is_dir():
                 raise IslandShutDown(f"{self.directory} was deleted")
-            owner, address = self._find_owner()
-            line = await self._open_line(address)
+            owner, address = self._finder.find()
+            line = await self._finder.open_line(address)
             if line is not None and await self._is_admitted(line, owner):
                 return line
             if visit_at.expired and await in_thread(self._visit):
@@ -93,7 +96,8 @@ class CommandProxy(OwnerProxy):
                     f"{owner} owns island {self.name!r} but is not responding. It may be "
                     "suspended or still starting"
                 )
-            await self._wait_to_retry(address)
+            self._expire_queued()
+            await self._finder.wait_to_retry(address)
         raise self._error
 
     def _visit(self) -> bool:
@@ -116,7 +120,7 @@ class CommandProxy(OwnerProxy):
                     f"{owner} runs island {self.name!r} with paxos_ray {owner.release}, but this "
                     f"command is from {__version__}: restart the program, or use its `paxos-ray`"
                 )
-            if (fields := await self._introduce(line, ADMIT)) is None:
+            if (fields := await introduce(line, ADMIT, self.credentials)) is None:
                 return False
             welcome = Welcome._make(fields)
             if self.credentials.root not in ("", welcome.root):

@@ -23,6 +23,7 @@ from paxos_ray.embedding import owner_socket, volume_socket
 from paxos_ray.embedding.command_calls import (
     ADMIT,
     ATTACH,
+    ATTACH_FORWARDED,
     CALL,
     GROUP_STAGE,
     MAKE_WAY,
@@ -40,6 +41,7 @@ from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.lines.paced import PacedLine
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.local.server import Done, outcome_of
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import NotAdmitted, PaxosError
@@ -211,7 +213,8 @@ class CommandServer:
 class _Connection(PacedLine):
     """One caller's connection.
 
-    Its sessions end when it closes, so a dead process cannot keep holding a lock.
+    Its sessions end when it closes, so a dead process cannot keep holding a lock. A gateway's
+    connection is the exception, since its client may be alive and reconnect elsewhere.
     """
 
     def __init__(self, commands: CommandServer) -> None:
@@ -219,6 +222,7 @@ class _Connection(PacedLine):
             MAKE_WAY: commands.make_way,
             ADMIT: self._admit,
             ATTACH: self._attach,
+            ATTACH_FORWARDED: self._attach_forwarded,
             CALL: self._serve,
             GROUP_STAGE: self._report_stage,
         }
@@ -228,6 +232,7 @@ class _Connection(PacedLine):
         self.watch = RemoteWatch(commands.server)
         self._is_admitted = False
         self._is_client = False
+        self._is_forwarded = False
         self._pieces = 0
         self._class_deadline: Deadline | None = None
 
@@ -242,7 +247,11 @@ class _Connection(PacedLine):
     def connection_lost(self, error: Exception | None) -> None:
         super().connection_lost(error)
         self._commands.connections.discard(self)
-        self._commands.end_sessions(self.sessions)
+        self._end_sessions()
+
+    def _end_sessions(self) -> None:
+        if not self._is_forwarded:
+            self._commands.end_sessions(self.sessions)
 
     def _admit(self, proof: bytes, respond: Respond) -> None:
         server = self._commands.server
@@ -251,14 +260,21 @@ class _Connection(PacedLine):
         respond(pickle.dumps(tuple(Welcome(server.credentials.root, server.citizen_id))), None)
 
     def _attach(self, proof: bytes, respond: Respond) -> None:
+        respond(pickle.dumps(self._welcome_client(ATTACH, proof)), None)
+
+    def _attach_forwarded(self, proof: bytes, respond: Respond) -> None:
+        self._is_forwarded = True
+        respond(pickle.dumps((self._welcome_client(ATTACH_FORWARDED, proof), PYTHON)), None)
+
+    def _welcome_client(self, method: str, proof: bytes) -> tuple[Any, ...]:
         server = self._commands.server
-        server.credentials.introductory.verify(ATTACH, proof)
+        server.credentials.introductory.verify(method, proof)
         self._is_admitted = self._is_client = True
         history = self._commands.sessions.record_worker()
         welcome = ClientWelcome(
             server.credentials.root, server.citizen_id, history, self._commands.follows_stop
         )
-        respond(pickle.dumps(tuple(welcome)), None)
+        return tuple(welcome)
 
     def _check_admitted(self) -> None:
         if not self._is_admitted:
@@ -347,7 +363,7 @@ class _Connection(PacedLine):
                 self.sessions |= {name}
                 self._commands.sessions.add(name, self._is_client)
                 if self not in self._commands.connections:
-                    self._commands.end_sessions(self.sessions)
+                    self._end_sessions()
             done(sealed, error)
 
         try:

@@ -2,43 +2,32 @@
 
 from __future__ import annotations
 
-import asyncio
 import pickle
 import time
 from abc import abstractmethod
 from collections import deque
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import set_outcome, shared_loop
-from paxos_ray.client.interfaces import ConnectionLost, ProcessLost, RemoteCall
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.interfaces import ConnectionLost, ProcessLost, RemoteCall, ValueStores
 from paxos_ray.client.outages import Outage, outages
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
-from paxos_ray.embedding import volume_socket
 from paxos_ray.embedding.command_calls import CALL, Request, Stage
 from paxos_ray.embedding.group_stages import GroupStages
 from paxos_ray.embedding.large_values import CitizenValueStores
+from paxos_ray.embedding.owner_finder import RETRY_DELAY_S
 from paxos_ray.embedding.owner_record import Owner
-from paxos_ray.embedding.owner_socket import Address, open_line
-from paxos_ray.embedding.ownership import current_owner
 from paxos_ray.lines.line import Line
 from paxos_ray.local.hosts import LocalHosts
 from paxos_ray.local.processes import LocalProcesses
 from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
 from paxos_ray.retry import Deadline
-from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import Credentials
-
-RESPONSE_TIMEOUT_S = 2.5
-"""How long the owner may take for each step of opening a connection."""
-
-RETRY_DELAY_S = 0.05
 
 QUEUE_TIMEOUT_S = 10.0
 """How long a request waits for a connection before failing.
@@ -61,13 +50,12 @@ class OwnerProxy(IslandServer):
 
     _pauses_older_owners = False  # see `GroupStages`
 
-    def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
+    def __init__(self, name: str, credentials: Credentials) -> None:
         super().__init__("")
         self.hold.release()  # no hosts run here
         self.name = name
-        self.directory = directory
         self.credentials = credentials
-        self.value_stores = CitizenValueStores(self)
+        self.value_stores: ValueStores = CitizenValueStores(self)
         self.owner = Owner()
         """The process at the other end of the latest connection."""
         self._loop = shared_loop()
@@ -94,15 +82,19 @@ class OwnerProxy(IslandServer):
 
     @override
     def call(self, method: str, arguments: tuple[Any, ...]) -> RemoteCall:
+        return self.start(Request(method, arguments))
+
+    def start(self, request: Request) -> RemoteCall:
+        """Send a request from any thread, and again if the connection is lost."""
         future: Future[Any] = Future()
 
         def done(result: Any, error: Exception | None) -> None:
             if isinstance(error, ConnectionLost):
-                self.ask(method, arguments, done)
+                self.send(request, done)
             else:
                 settle(future, result, error)
 
-        self._loop.call_soon_threadsafe(self.ask, method, arguments, done)
+        self._loop.call_soon_threadsafe(self.send, request, done)
         return LocalCall(future)
 
     def fail(self, error: Exception) -> None:
@@ -136,7 +128,7 @@ class OwnerProxy(IslandServer):
         elif self._line is None or not self._line.methods:
             self._queue.append(_Queued(request, done, Deadline(QUEUE_TIMEOUT_S)))
         else:
-            self._line.call(CALL, pickle.dumps(tuple(request)), partial(_on_response, done))
+            self._line.call(CALL, pickle.dumps(tuple(request)), partial(on_response, done))
 
     @abstractmethod
     async def _reconnect(self) -> Line:
@@ -195,53 +187,15 @@ class OwnerProxy(IslandServer):
             request, done, _ = self._queue.popleft()
             self.send(request, done)
 
-    def _find_owner(self) -> tuple[Owner, Address | None]:
-        """Read the owner's record. Raises `StorageError` if retrying cannot help."""
-        try:
-            return current_owner(self.directory)
-        except PermissionError as error:
-            why = f"it cannot be read: {error.strerror}. Run this as the same user as the worker"
-            raise StorageError(self.directory, why) from None
-        except NotADirectoryError:
-            raise StorageError(self.directory, "it is not a folder") from None
-        except OSError:  # for example, too many open files
-            return Owner(), None
-
-    async def _open_line(self, address: Address | None) -> Line | None:
-        """Try both sockets of the owner. Returns None if neither responds."""
-        line = None
-        if address is not None:
-            with suppress(OSError):
-                line = await open_line(address, RESPONSE_TIMEOUT_S)
-                if line is None and volume_socket.is_supported():
-                    with volume_socket.short_path(self.directory) as path:
-                        line = await open_line(address._replace(path=path), RESPONSE_TIMEOUT_S)
-        return line
-
-    async def _introduce(self, line: Line, method: str) -> Any:
-        """Authenticate and return the owner's welcome, or None if the owner has stopped."""
-        response: asyncio.Future[bytes] = self._loop.create_future()
-        proof = self.credentials.introductory.sign(method, b"")
-        line.call(method, proof, partial(set_outcome, response))
-        with suppress(ConnectionLost, TimeoutError):
-            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                return pickle.loads(await response)
-        return None
-
-    async def _wait_to_retry(self, address: Address | None, is_overdue: bool = False) -> None:
-        """Pause after a failed connection attempt.
-
-        Requests a volume socket during the pause, since the owner may be in another container. If
-        `is_overdue` is true, fails all queued requests.
-        """
+    def _expire_queued(self, is_overdue: bool = False) -> None:
+        """Fail the requests that have waited too long, or all of them if `is_overdue` is true."""
         while self._queue and (is_overdue or self._queue[0].deadline.expired):
-            error = ProcessLost(f"the owner of island {self.name!r} is unreachable")
+            error = ProcessLost(f"island {self.name!r} is unreachable")
             self._loop.call_soon(self._queue.popleft().done, None, error)
-        with volume_socket.requesting(self.directory, b"" if address is None else address.key):
-            await asyncio.sleep(RETRY_DELAY_S)
 
 
-def _on_response(done: Done, pickled: bytes | None, error: Exception | None) -> None:
+def on_response(done: Done, pickled: bytes | None, error: Exception | None) -> None:
+    """Pass the outcome of a `CALL` to `done`."""
     done(*((None, error) if pickled is None else pickle.loads(pickled)))
 
 

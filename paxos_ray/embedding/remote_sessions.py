@@ -42,9 +42,7 @@ class RemoteSessions:
     def __init__(self, ownership: Ownership, server: EmbeddedServer) -> None:
         self._ownership = ownership
         self._server = server
-        state = server.citizen.state
-        with state.lock:
-            still_open = set(state.applied_log.replica.session_names())
+        still_open = self._open_sessions()
         self.of_commands = frozenset(ownership.predecessor.sessions)
         self._of_clients, self._workers = read_clients(ownership.directory)
         self._id = os.urandom(8).hex()
@@ -62,7 +60,8 @@ class RemoteSessions:
     def add(self, name: Position, is_client: bool) -> None:
         """Record a new client or command session."""
         if is_client:
-            self._record(self.of_commands, self._of_clients | {name})
+            # Nothing reports the end of a session that a gateway forwarded.
+            self._record(self.of_commands, (self._of_clients & self._open_sessions()) | {name})
         else:
             self._record(self.of_commands | {name}, self._of_clients)
 
@@ -71,6 +70,11 @@ class RemoteSessions:
         for name in names:
             self._server.ask("write", (encode_close(name),), lambda *_: None)
         self._record(self.of_commands - names, self._of_clients - names)
+
+    def _open_sessions(self) -> set[Position]:
+        state = self._server.citizen.state
+        with state.lock:
+            return set(state.applied_log.replica.session_names())
 
     def _record(self, of_commands: frozenset[Position], of_clients: frozenset[Position]) -> None:
         self._server.remote_sessions = of_commands | of_clients

@@ -23,6 +23,7 @@ def router(
     cls: Any,
     *,
     island: str | None = None,
+    address: str | PathLike[str] | None = None,
     storage: str | PathLike[str] | None = None,
     secret: str | bytes | None = None,
     methods: Iterable[str],
@@ -48,6 +49,7 @@ def router(
         cls: The actors' class. Its type annotations define the JSON schemas.
         island: The island's name. Required if `group` is a name. If omitted, the router stays bound
             to the handle's island.
+        address: The island's gateway, folder or Ray cluster, as in `attach`. Requires `island`.
         storage: An embedded island's folder, as in `attach`. The router becomes a client of the
             worker that embeds the island, and requests wait up to `timeout_s` while the worker is
             down. Requires `island`.
@@ -190,7 +192,7 @@ def router(
     if_open = if_open or {}
     _check_if_open(if_open, workflows)
     served = {name: kinds[name] for name in signatures}
-    find_group = _finder_of(group, island, storage, secret, served, timeout_s)
+    find_group = _finder_of(group, island, address, storage, secret, served, timeout_s)
 
     api = APIRouter(
         tags=[group_name],
@@ -240,6 +242,7 @@ def _check_if_open(if_open: object, workflows: Mapping[str, Signature]) -> None:
 def _finder_of(
     group: Actors[Any] | str,
     island: str | None,
+    address: str | PathLike[str] | None,
     storage: str | PathLike[str] | None,
     secret: str | bytes | None,
     kinds: Mapping[str, str],
@@ -247,11 +250,12 @@ def _finder_of(
 ) -> FindGroup:
     if island is not None:
         name = group if isinstance(group, str) else group.name
-        return Finder(NamedGroup(island, name, secret, storage), kinds, timeout_s).group
+        return Finder(NamedGroup(island, name, secret, storage, address), kinds, timeout_s).group
     if isinstance(group, str):
         raise InvalidArgument(f"the group {group!r} needs the name of its island, as island=")
-    if storage is not None:
-        raise InvalidArgument("storage needs island: a handle is already bound to its island")
+    if storage is not None or address is not None:
+        option = "address" if storage is None else "storage"
+        raise InvalidArgument(f"{option} needs island: a handle is already bound to its island")
     if secret is not None:
         raise InvalidArgument("secret needs island: a group handle already has its secret")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -30,6 +31,8 @@ T = TypeVar("T")
 _CONNECT_TIMEOUT_S = 3.0
 _VERSION_MISMATCH = "Version mismatch"
 """The start of Ray's error when the Ray or Python version differs from the cluster's."""
+
+_connecting = threading.Lock()
 
 
 class NoCluster(IslandError, ConnectionError):
@@ -79,6 +82,13 @@ def connected(address: str | None = None) -> AbstractContextManager[Cluster]:
         NoCluster: The connection failed.
     """
     return _session(partial(_connect, address or os.environ.get("RAY_ADDRESS") or "auto"))
+
+
+def stay_connected(address: str) -> None:
+    """Connect to the cluster at `address` unless Ray is already connected. Raises `NoCluster`."""
+    with _connecting:
+        if not ray.is_initialized():
+            _connect(address)
 
 
 def embedded() -> AbstractContextManager[Cluster]:

@@ -44,15 +44,16 @@ class LineEnd(asyncio.Protocol):
             with suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BYTES)
         encrypted = transport.get_extra_info("ssl_object") is not None
-        self._file = None if sock is None or encrypted else sock.fileno()
+        self._socket_file: int | None = None if sock is None else sock.fileno()
+        self._file = None if encrypted else self._socket_file
 
     def close(self) -> None:
         """Close the line immediately. In-flight calls raise `LineLost`."""
         self._transport.abort()
 
     def fileno(self) -> int | None:
-        """Return the socket's descriptor, or None if the line is encrypted or closed."""
-        return None if self._transport.is_closing() else self._file
+        """Return the socket's descriptor, or None if the line is closed."""
+        return None if self._transport.is_closing() else self._socket_file
 
     def _send(self, number: int, kind: int, body: bytes, name: bytes = b"") -> None:
         """Send a frame, after all earlier ones."""

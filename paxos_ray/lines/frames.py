@@ -53,6 +53,11 @@ class FrameReader:
         self._pieces: list[memoryview] = []
         self._received = 0  # body bytes in `_pieces`
 
+    @property
+    def expected_bytes(self) -> int:
+        """The size that the partially received frame has announced, or 0."""
+        return _HEAD.unpack(self._head)[0] if len(self._head) == _SIZE else 0
+
     def feed(self, data: bytes) -> Sequence[Frame]:
         """Consume `data` and return the frames that it completes."""
         if not self._head and len(data) >= _SIZE:  # usually it is exactly one frame

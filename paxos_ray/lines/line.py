@@ -85,7 +85,7 @@ class Line(LineEnd):
                 return
             confirmation = self._handshake.confirm(self._reply[:REPLY_BYTES])
             if confirmation is None:
-                self.close()
+                self._reject_peer()
                 return
             self._transport.write(confirmation + frame(0, HELLO, b"%d" % VERSION))
             self._handshake, data = None, self._reply[REPLY_BYTES:]
@@ -119,6 +119,10 @@ class Line(LineEnd):
         for future in (self.ready, self.closed):
             if not future.done():
                 future.set_result(None)
+
+    def _reject_peer(self) -> None:
+        """Close the line because the other end does not have the key."""
+        self.close()
 
 
 async def connect(address: LineAddress, limit_s: float) -> Line:

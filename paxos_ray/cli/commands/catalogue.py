@@ -147,6 +147,9 @@ _WATCHING: Entries = {
 
 _RUNNING: Entries = {
     "launch": Command("commands.islands:launch", "Launch an island."),
+    "gateway": Command(
+        "commands.gateway:gateway", "Serve an island to Python clients outside its cluster."
+    ),
     "scale": Command(
         "commands.islands:scale",
         "Scale an island to a given number of citizens.",

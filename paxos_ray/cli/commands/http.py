@@ -16,13 +16,15 @@ from uuid import UUID
 import typer
 
 import paxos_ray
-from paxos_ray.cli import cluster, folders, options, secret
+from paxos_ray.cli import cluster, options, secret
 from paxos_ray.cli.commands.actor_lookup import Group, KeyType, OfType
 from paxos_ray.cli.commands.class_options import imported
 from paxos_ray.cli.commands.launch_options import Create
 from paxos_ray.cli.exit_codes import CommandError, Exit
-from paxos_ray.cli.options import ClusterAddress, IslandName, storage_directory
+from paxos_ray.cli.listeners import bind, is_loopback
+from paxos_ray.cli.options import Address, IslandName, storage_directory
 from paxos_ray.cli.output.render import print_line, say
+from paxos_ray.wire.addresses import is_folder, is_gateway
 
 if TYPE_CHECKING:
     from fastapi import APIRouter
@@ -108,7 +110,7 @@ def http(
     storage: Annotated[
         str | None, storage_directory("Start the island from this directory if it is not running.")
     ] = None,
-    address: ClusterAddress = None,
+    address: Address = None,
     embed: Annotated[
         Path | None,
         typer.Option(
@@ -131,7 +133,8 @@ def http(
     is large.
 
     If --address is a directory, the server is a client of the worker that embeds the island there.
-    It does not deploy anything and can start before the worker.
+    If it is a gateway's URL, the server is a client of that gateway. In both cases, it does not
+    deploy anything and can start before the island.
 
     Otherwise, the island runs on Ray and is started from --storage if it is not running. If there
     is no cluster, the command starts one, and only in that case does --storage default to
@@ -155,7 +158,8 @@ def http(
         raise CommandError("--reload needs --embed. On Ray, use `deploy` instead", Exit.USAGE)
     if embed is not None and (storage is not None or address is not None):
         raise CommandError("--embed uses no cluster: leave out --storage and --address", Exit.USAGE)
-    if folders.is_folder(address) and storage is not None:
+    is_client = is_folder(address) or is_gateway(address)
+    if is_client and storage is not None:
         raise CommandError("a client cannot start an island: leave out --storage", Exit.USAGE)
     token = _take_token(listen)
     api = _Api(
@@ -171,8 +175,8 @@ def http(
         tuple(request or ()),
         tuple(join_queued or ()),
     )
-    with _bind(listen, port) as listener:
-        if folders.is_folder(address):
+    with bind(listen, port) as listener:
+        if is_client:
             _serve_as_client(name, api, address, listener)
         elif embed is None:
             _serve_on_ray(name, api, storage, create, address, listener)
@@ -213,11 +217,11 @@ class _Api(NamedTuple):
         return if_open
 
     def load(
-        self, is_embedded: bool, folder: str | None = None, is_ray_client: bool = False
+        self, is_embedded: bool, address: str | None = None, is_ray_client: bool = False
     ) -> tuple[Any, _MakeApp]:
         """Import the class and return it along with an application factory.
 
-        If `folder` is given, the application is a client of the island stored there.
+        If `address` is given, the application is a client of that folder or gateway.
         """
         from paxos_ray.cli.http_probes import Probes
         from paxos_ray.http import router
@@ -232,10 +236,10 @@ class _Api(NamedTuple):
 
         def make_app(island: paxos_ray.Island, key: bytes | None) -> ASGIApp:
             routes = router(
-                island.actors(self.group) if folder is None else self.group,
+                island.actors(self.group) if address is None else self.group,
                 served,
                 island=island.name,
-                storage=folder,
+                address=address,
                 secret=key,
                 methods=self.methods,
                 signals=signals,
@@ -246,7 +250,7 @@ class _Api(NamedTuple):
                 show_progress=self.show_progress,
             )
             app = _application(routes, self.group, self.token)
-            return Probes(app, island.name, self.group, key, is_embedded, folder, is_ray_client)
+            return Probes(app, island.name, self.group, key, is_embedded, address, is_ray_client)
 
         return served, make_app
 
@@ -274,10 +278,10 @@ def _serve_on_ray(
         _serve(app, listener)
 
 
-def _serve_as_client(name: str, api: _Api, folder: str, listener: socket.socket) -> None:
-    _, make_app = api.load(is_embedded=False, folder=folder)
+def _serve_as_client(name: str, api: _Api, address: str | None, listener: socket.socket) -> None:
+    _, make_app = api.load(is_embedded=False, address=address)
     key = secret.current()
-    app = make_app(paxos_ray.attach(name, storage=folder, secret=key), key)
+    app = make_app(paxos_ray.attach(name, address=address, secret=key), key)
     _announce(api.group, listener)
     _serve(app, listener)
 
@@ -297,8 +301,6 @@ def _serve_embedded(
 
 
 def _take_token(listen: str) -> bytes | None:
-    from paxos_ray.cli.http_guard import is_loopback
-
     given = os.environ.pop(TOKEN, None)  # Ray's processes must not inherit it
     if given is None and is_loopback(listen):
         return None
@@ -310,17 +312,6 @@ def _take_token(listen: str) -> bytes | None:
             Exit.USAGE,
         )
     return token
-
-
-def _bind(listen: str, port: int) -> socket.socket:
-    family = socket.AF_INET6 if ":" in listen else socket.AF_INET
-    try:
-        listener = socket.create_server((listen.strip("[]"), port), family=family)
-    except OSError as error:
-        raise CommandError(f"port {port} cannot be used: {error.strerror}", Exit.REFUSED) from None
-    # Connections inherit this. Without it, each body would wait 40 ms behind its headers.
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return listener
 
 
 def _parse_signal(text: str) -> tuple[str, Any]:

@@ -14,6 +14,7 @@ from paxos_ray.cli.options import Address
 from paxos_ray.cli.output.render import print_line, say
 from paxos_ray.cli.ui.replay import replay_endpoints
 from paxos_ray.cli.ui.server import Endpoints, PageServer
+from paxos_ray.wire.addresses import is_folder, is_gateway
 
 
 def ui(
@@ -52,12 +53,14 @@ def ui(
     """
     if not places:
         with cluster.running(address):
+            if is_gateway(address):
+                folders.islands()  # says that a name is needed
             _serve_live(folders.islands, port, allow_actions)
         return
     paths = [_path(place) for place in places]
     # An island often has the same name as the application's package.
     is_package = "/" not in places[0] and (paths[0] / "__init__.py").exists()
-    is_island = len(places) == 1 and (is_package or folders.is_folder(address))
+    is_island = len(places) == 1 and (is_package or is_folder(address) or is_gateway(address))
     if all(path.exists() for path in paths) and not is_island:
         if allow_actions:
             raise typer.BadParameter("--allow-actions needs a live island, not a recording.")

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Sequence
 
 import paxos_ray
-from paxos_ray.cli import cluster, folders, secret
+from paxos_ray.cli import cluster, folders, gateways, secret
 
 
 def command_line(command: str, arguments: Sequence[str], options: Sequence[str]) -> str:
@@ -20,6 +20,8 @@ def command_line(command: str, arguments: Sequence[str], options: Sequence[str])
     words += command.split()
     if folders.current is not None:
         options = [*options, "--address", str(folders.current.path)]
+    elif gateways.current is not None:
+        options = [*options, "--address", gateways.current]
     elif cluster.last_used is not None:
         options = [*options, "--address", paxos_ray.redact_url(cluster.last_used)]
     if any(argument.startswith("-") for argument in arguments):

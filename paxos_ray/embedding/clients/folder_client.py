@@ -1,4 +1,4 @@
-"""Routes the calls of handles that `attach` returned for a folder.
+"""Routes the calls of handles that `attach` returned for a folder or a gateway.
 
 Applications often create these handles at import time: before the worker starts, before a web
 server forks, and before a test creates its island. A handle therefore contains no connection. Its
@@ -18,13 +18,15 @@ from typing_extensions import override
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId, home, home_client
-from paxos_ray.embedding.clients.worker_proxy import Target, WorkerProxy, outage_timeouts_s
+from paxos_ray.embedding.clients.client_proxy import ClientProxy, Target, outage_timeouts_s
+from paxos_ray.embedding.clients.worker_proxy import WorkerProxy
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.paths import is_same
+from paxos_ray.wire.addresses import is_gateway
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.signing import Credentials
 
@@ -32,22 +34,22 @@ EXIT_TIMEOUT_S = 5.0
 """How long an exiting program waits for its pending calls."""
 
 _clients: dict[Target, FolderClient] = {}
-_proxies: dict[Target, WorkerProxy] = {}
-_inherited: list[WorkerProxy] = []  # keeps their finalizers from running in a forked child
+_proxies: dict[Target, ClientProxy] = {}
+_inherited: list[ClientProxy] = []  # keeps their finalizers from running in a forked child
 _lock = threading.RLock()
 
 
 class FolderClient(IslandClient):
-    """Delegates to the right `Client` for a folder.
+    """Delegates to the right `Client` for a folder or a gateway.
 
     That is the client of a test island, of the island embedded in this process, or of the
-    connection to the worker.
+    connection to the worker or gateway.
     """
 
     def __init__(self, target: Target) -> None:
         self.island = target.name
         self.target = target
-        self._proxy: WorkerProxy | None = None
+        self._proxy: ClientProxy | None = None
         self._test_client: Client | None = None
         self._embedded: tuple[object, Client | None] = None, None
 
@@ -74,7 +76,7 @@ class FolderClient(IslandClient):
         """Return whether `attach` can reuse this client for new handles."""
         if self._test_client is not None:
             return not self._test_client.closed
-        if self._proxy is None or self._proxy.is_orphan:
+        if self._proxy is None or self._proxy.is_replaceable:
             return True
         self._proxy.check_new_worker()
         return self._proxy.running
@@ -83,7 +85,7 @@ class FolderClient(IslandClient):
         if (local := self._local_client()) is not None:
             return local
         proxy = self._proxy
-        if proxy is None or proxy.is_orphan:
+        if proxy is None or proxy.is_replaceable:
             proxy = self._connect()
         return proxy.client
 
@@ -108,7 +110,7 @@ class FolderClient(IslandClient):
             self._embedded = registration, client
         return None if client is None or client.closed else client
 
-    def _connect(self) -> WorkerProxy:
+    def _connect(self) -> ClientProxy:
         refuse_nested_call(self.island)
         reject_gevent("attach")  # gunicorn patches its workers after --preload
         with _lock:
@@ -116,7 +118,7 @@ class FolderClient(IslandClient):
                 _flush_at_child_exit()
             proxy = _proxies.get(self.target)
             if proxy is None or not proxy.running:
-                proxy = _proxies[self.target] = WorkerProxy(self.target, folder_client)
+                proxy = _proxies[self.target] = _new_proxy(self.target)
             self._proxy = proxy
         return proxy
 
@@ -124,7 +126,7 @@ class FolderClient(IslandClient):
 def folder_client(
     name: str, directory: str, credentials: Credentials, timeout_s: float | None = None
 ) -> Client:
-    """Return this process's client for a folder. Pickled handles call this by name."""
+    """Return this process's client for a folder or gateway. Pickles call this by name."""
     target = Target(name, directory, credentials)
     if timeout_s is not None:
         outage_timeouts_s[target] = timeout_s
@@ -134,6 +136,14 @@ def folder_client(
             if _clients.get(target) is known:
                 _clients[target] = FolderClient(target)
     return cast("Client", _clients[target])
+
+
+def _new_proxy(target: Target) -> ClientProxy:
+    if not is_gateway(target.directory):
+        return WorkerProxy(target, folder_client)
+    from paxos_ray.embedding.clients.gateway_proxy import GatewayProxy
+
+    return GatewayProxy(target, folder_client)
 
 
 def _find_embedded(target: Target) -> Client | None:
@@ -154,6 +164,11 @@ def _flush_all() -> None:
         proxy.flush(deadline)
 
 
+def _end_sessions() -> None:
+    for proxy in _proxies.copy().values():
+        proxy.end_session()
+
+
 def _flush_at_child_exit() -> None:
     """Flush at exit in a forked `multiprocessing` child, which skips exit handlers."""
     processes = sys.modules.get("multiprocessing.process")
@@ -161,6 +176,7 @@ def _flush_at_child_exit() -> None:
         from multiprocessing.util import Finalize
 
         Finalize(None, _flush_all, exitpriority=0)
+        Finalize(None, _end_sessions, exitpriority=-1)
 
 
 def _leave_to_parent() -> None:
@@ -173,5 +189,6 @@ def _leave_to_parent() -> None:
 
 
 program_end.hooks.append(_flush_all)
+atexit.register(_end_sessions)  # runs after the next one, so daemon threads do not notice
 atexit.register(program_end.begin)  # runs before the event loop's exit handler
 os.register_at_fork(after_in_child=_leave_to_parent)

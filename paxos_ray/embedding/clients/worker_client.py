@@ -67,6 +67,11 @@ class WorkerClient(Client):
         if 2 * sum(response.weight for response in responses) >= self.flow_control.limit:
             self.flow_control.reject_waiting(error)
 
+    def leave_session(self, limit_s: float) -> None:
+        """Release the session from another thread. A later write opens a new one."""
+        self.release(limit_s)
+        self._loop.call_soon_threadsafe(self._calls.leave_session)
+
     @override
     def interrupt(self, error: NoQuorum) -> None:
         super().interrupt(error)

@@ -2,22 +2,27 @@ from contextlib import contextmanager
 
 import pytest
 
-import paxos_ray
-from paxos_ray.client.outages import outages
-from paxos_ray.embedding.clients import folder_client
 from paxos_ray.local.stand_ins import test_islands
 from tests.embedding.clients.shop import Shop
-from tests.support.soon import until
+from tests.support.gateways import Gateways, disconnect
+
+
+def pytest_generate_tests(metafunc):
+    """Run each test through the folder and through a gateway, unless it is `folder_only`."""
+    if "connection" in metafunc.fixturenames:
+        is_folder_only = metafunc.definition.get_closest_marker("folder_only")
+        connections = ["folder"] if is_folder_only else ["folder", "gateway"]
+        metafunc.parametrize("connection", connections, scope="module")
 
 
 @contextmanager
-def shop_in(folder):
-    with Shop(folder) as shop:
+def shop_in(folder, connection, tmp_path_factory):
+    with (
+        Gateways(tmp_path_factory.mktemp("gateways")) as gateways,
+        Shop(folder, gateways if connection == "gateway" else None) as shop,
+    ):
         yield shop
-        for proxy in folder_client._proxies.values():
-            if proxy.directory.is_relative_to(folder):  # it would keep looking for its worker
-                proxy.fail(paxos_ray.IslandShutDown("the test is over"))
-        until(lambda: not outages)
+        disconnect(str(folder))
 
 
 @pytest.fixture(autouse=True)
@@ -30,15 +35,15 @@ def without_leftover_test_islands():
 
 
 @pytest.fixture
-def shop(tmp_path):
+def shop(tmp_path, connection, tmp_path_factory):
     """A folder whose worker has not started."""
-    with shop_in(tmp_path) as shop:
+    with shop_in(tmp_path, connection, tmp_path_factory) as shop:
         yield shop
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory):
+def served(connection, tmp_path_factory):
     """A folder with a running worker, which the tests of a file share."""
-    with shop_in(tmp_path_factory.mktemp("served")) as shop:
+    with shop_in(tmp_path_factory.mktemp("served"), connection, tmp_path_factory) as shop:
         shop.start_worker()
         yield shop

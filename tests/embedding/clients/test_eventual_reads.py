@@ -34,6 +34,7 @@ def test_the_backoff_of_an_outage_ends_with_it(shop, monkeypatch):
     assert read.result(SOON_S) == 1
 
 
+@pytest.mark.folder_only
 def test_a_silent_worker_is_awaited_only_if_it_is_stopping(shop, monkeypatch):
     monkeypatch.setattr(replica_reads, "NO_QUORUM_AFTER_S", 0.1)
     monkeypatch.setattr(replica_reads, "CALL_TIMEOUT_S", 0.1)

@@ -60,6 +60,7 @@ def test_handles_can_be_passed_and_pickled(served, orders):
     assert pickle.loads(pickle.dumps(served.attach())).actors("orders")["eve"].add() == 4
 
 
+@pytest.mark.folder_only
 def test_all_spellings_of_a_folder_share_one_session(served, tmp_path, monkeypatch):
     (tmp_path / "link").symlink_to(served.folder / "state")
     monkeypatch.chdir(served.folder)
@@ -75,7 +76,7 @@ def test_a_client_cannot_act_as_the_worker(served):
     for call in (lambda: island.actors("more", Order), island.shutdown, island.serve_forever):
         with pytest.raises(paxos_ray.InvalidArgument, match="a client"):
             call()
-    with pytest.raises(paxos_ray.ClusterTooSmall):
+    with pytest.raises(paxos_ray.InvalidArgument if served.gateway else paxos_ray.ClusterTooSmall):
         island.scale(3)
     with pytest.raises(paxos_ray.UnknownObject):
         island.actors("more")["ann"].add()
@@ -96,13 +97,12 @@ def test_invalid_arguments(options):
 
 def test_a_router_can_be_a_client(served, orders):
     app = FastAPI()
-    storage = served.folder / "state"
     app.include_router(
         router(
             "orders",
             Order,
             island="shop",
-            storage=storage,
+            **served.place,
             methods=["add", "reserve"],
             errors={OutOfStock: 409},
         )
@@ -132,6 +132,7 @@ def test_the_fixture_replaces_any_folder(shop, paxos_island):
     assert not list(shop.folder.iterdir())
 
 
+@pytest.mark.folder_only
 def test_the_worker_can_attach_to_its_own_folder(shop, served, embed):
     client = shop.attach()
     for count in (1, 2):

@@ -14,7 +14,7 @@ import paxos_ray
 from paxos_ray.client.outages import outages
 from paxos_ray.durable.workflows.client import asking
 from paxos_ray.embedding import command_server, owner_proxy
-from paxos_ray.embedding.clients import worker_proxy
+from paxos_ray.embedding.clients import client_proxy
 from paxos_ray.embedding.clients.folder_client import folder_client
 from paxos_ray.embedding.stored_folder import StoredFolder
 from tests.embedding.clients.orders import Item
@@ -76,7 +76,7 @@ def test_a_request_gets_its_reply_from_the_next_worker(shop, how):
 
 def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
     monkeypatch.setattr(asking, "ANSWER_S", 0.1)
-    monkeypatch.setattr(worker_proxy, "WARN_AFTER_S", 0.0)
+    monkeypatch.setattr(client_proxy, "WARN_AFTER_S", 0.0)
     island = shop.attach()
     orders = island.actors("orders")
     pending = orders["ann"].add.remote()
@@ -114,6 +114,7 @@ def test_the_attach_timeout_applies_to_calls_without_their_own(shop, monkeypatch
     assert shop.attach(timeout_s=0.1).actors("orders")["ann"].add() == 2
 
 
+@pytest.mark.folder_only
 def test_a_mistyped_name_or_folder_gets_a_hint(shop, embed):
     embed()
     for name, folder, hint in (("shp", "state", "only 'shop'"), ("shop", "state/shop", "you mean")):
@@ -158,6 +159,7 @@ def test_orderly_stops_do_not_count_as_crashes_of_a_call(shop):
     assert response.result(SOON_S) == "done"
 
 
+@pytest.mark.folder_only
 def test_many_sessions_survive_a_command_between_two_workers(shop, monkeypatch):
     monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", 0.0)
     shop.start_worker()

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 def test_a_client_loads_neither_ray_nor_a_citizen_nor_a_host(served):
     served.finish("""
-        assert paxos_ray.attach("shop", storage="state").actors("orders")["ann"].add() == 1
+        assert paxos_ray.attach("shop", **PLACE).actors("orders")["ann"].add() == 1
         for module in ("ray", "paxos_ray.citizen.citizen", "paxos_ray.durable.host.host"):
             assert module not in sys.modules, module
     """)
@@ -46,10 +46,11 @@ def test_a_client_keeps_its_classes_from_another_version_of_the_workers_script(s
     shop.write("worker.py", script.replace("FREE = 1", "FREE = 1; PRO = 2"))
     shop.finish("""
         from worker import Tier
-        assert paxos_ray.attach("shop", storage="state").actors("accounts")[1].tier() is Tier.FREE
+        assert paxos_ray.attach("shop", **PLACE).actors("accounts")[1].tier() is Tier.FREE
     """)
 
 
+@pytest.mark.folder_only
 def test_attach_without_ray_mentions_the_folder(shop):
     assert shop.run('paxos_ray.attach("shop")').wait(SOON_S) == 1
     assert "paxos_ray.attach('shop', storage=...)" in shop.output
@@ -57,21 +58,22 @@ def test_attach_without_ray_mentions_the_folder(shop):
 
 def test_handles_work_on_both_sides_of_a_fork(served):
     served.finish("""
-        order = paxos_ray.attach("shop", storage="state").actors("orders")["bob"]
+        order = paxos_ray.attach("shop", **PLACE).actors("orders")["bob"]
         for total in (0, 3):  # before and after the parent has connected
             if os.fork() == 0:
                 order.add()
-                paxos_ray.attach("shop", storage="state").actors("orders")["bob"].add()
+                paxos_ray.attach("shop", **PLACE).actors("orders")["bob"].add()
                 sys.exit()
             assert os.wait()[1] == 0
             assert order.add() == total + 3
     """)
 
 
+@pytest.mark.folder_only
 def test_a_fork_of_the_worker_becomes_its_client(shop):
     shop.finish("""
         paxos_ray.embed("shop", storage="state").actors("orders", Order)
-        order = paxos_ray.attach("shop", storage="state").actors("orders")["ann"]
+        order = paxos_ray.attach("shop", **PLACE).actors("orders")["ann"]
         order.add()
         if os.fork() == 0:
             os._exit(order.add() - 2)
@@ -80,10 +82,11 @@ def test_a_fork_of_the_worker_becomes_its_client(shop):
     """)
 
 
+@pytest.mark.folder_only
 def test_a_dead_client_keeps_no_lock_even_if_its_child_lives(shop):
     shop.start_worker(session_ms=3_600_000)
     shop.finish("""
-        paxos_ray.attach("shop", storage="state").lock("till").acquire()
+        paxos_ray.attach("shop", **PLACE).lock("till").acquire()
         if os.fork() == 0:
             time.sleep(600)
         os._exit(0)
@@ -96,7 +99,7 @@ def test_an_exit_waits_for_pending_calls_or_warns(served, shop):
         from paxos_ray.embedding.clients import folder_client
         folder_client.EXIT_TIMEOUT_S = {}
         for _ in range(100):
-            paxos_ray.attach("shop", storage="state").actors("orders")["cid"].add.remote()
+            paxos_ray.attach("shop", **PLACE).actors("orders")["cid"].add.remote()
     """
     served.finish(source.format(SOON_S))
     assert served.attach().actors("orders")["cid"].add() == 101
@@ -109,16 +112,17 @@ def test_a_child_of_multiprocessing_waits_for_pending_calls(served):
         import multiprocessing
         from paxos_ray.embedding.clients import folder_client
         folder_client.EXIT_TIMEOUT_S = {SOON_S}
-        order = paxos_ray.attach("shop", storage="state").actors("orders")["dan"]
+        order = paxos_ray.attach("shop", **PLACE).actors("orders")["dan"]
         multiprocessing.get_context("fork").Process(target=order.add.remote).start()
     """)
     assert served.attach().actors("orders")["dan"].add() == 2
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_a_client_that_stops_reading_costs_the_worker_little(served):
+def test_a_client_that_stops_reading_costs_its_server_little(served):
     def peak_mb():
-        status = Path(f"/proc/{served.worker.pid}/status").read_text()
+        server = served.gateway.process if served.gateway else served.worker
+        status = Path(f"/proc/{server.pid}/status").read_text()
         return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) / 1024
 
     files = served.attach().large_map("files")
@@ -126,7 +130,7 @@ def test_a_client_that_stops_reading_costs_the_worker_little(served):
     before = peak_mb()
     client = served.run("""
         import signal
-        island = paxos_ray.attach("shop", storage="state")
+        island = paxos_ray.attach("shop", **PLACE)
         island.objects()
         proxy = island._client._proxy
 
@@ -150,6 +154,7 @@ def test_a_client_that_stops_reading_costs_the_worker_little(served):
 
 
 @pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="it needs root on Linux")
+@pytest.mark.folder_only
 def test_a_container_that_shares_the_volume_can_connect(shop):
     volume = shop.folder / ("long" * 40)
     volume.mkdir()
@@ -170,7 +175,9 @@ def test_a_container_that_shares_the_volume_can_connect(shop):
 def test_the_http_command_can_start_before_its_worker(shop):
     line = "http shop orders tests.embedding.clients.orders:Order --method add --port 0"
     variables = {**os.environ, "PYTHONPATH": python_path(ROOT)}
-    shop.start("-m", "paxos_ray.cli", *line.split(), "--address", "state", env=variables)
+    variables["PAXOS_RAY_SECRET"] = shop.place.get("secret", "")
+    address = shop.place.get("address", "state")
+    shop.start("-m", "paxos_ray.cli", *line.split(), "--address", address, env=variables)
     url = until(lambda: re.search(r"(http://\S+)/orders", shop.output), lambda: shop.output)[1]
     with httpx.Client(base_url=url, timeout=SOON_S, trust_env=False) as web:
         assert (web.get("/livez").status_code, web.get("/readyz").status_code) == (200, 503)

@@ -12,6 +12,8 @@ from paxos_ray.durable.workflow_contexts.run import RunContext
 from tests.embedding.clients.orders import Order
 from tests.support.soon import SOON_S, until
 
+pytestmark = pytest.mark.folder_only
+
 SENDS = {
     "object": lambda island: island.counter("sent").increment.send(),
     "actor": lambda island: island.actors("orders")["sent"].add.send(),

@@ -154,6 +154,7 @@ def test_calls_that_fill_the_client_do_not_defeat_the_timeout(shop, monkeypatch)
         order.add.options(timeout_s=SOON_S).remote()
 
 
+@pytest.mark.folder_only
 def test_a_command_says_that_the_worker_is_starting(shop):
     shop.start_worker()
     shop.attach().actors("orders")["ann"].add()
@@ -168,6 +169,7 @@ def with_old_release():
     return {**os.environ, "PYTHONPATH": str(unpacked("0.16.0"))}
 
 
+@pytest.mark.folder_only
 def test_a_client_waits_for_a_worker_of_the_previous_release(shop):
     start_stuck_worker(shop, first="note(paxos_ray.__version__)", env=with_old_release())
     assert "0.16.0" in shop.notes
@@ -179,6 +181,7 @@ def test_a_client_waits_for_a_worker_of_the_previous_release(shop):
     assert pending.result(SOON_S) == 1
 
 
+@pytest.mark.folder_only
 def test_a_client_of_the_previous_release_waits_for_the_worker(shop):
     start_stuck_worker(shop)
     source = """

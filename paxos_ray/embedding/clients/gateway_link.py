@@ -1,0 +1,91 @@
+"""Lets a client call the citizens behind a gateway, of which there may be several."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, NamedTuple, cast
+
+from typing_extensions import override
+
+from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
+from paxos_ray.embedding.clients.client_proxy import ClientLink
+from paxos_ray.embedding.command_calls import Request
+from paxos_ray.embedding.gateway_calls import KEEP_PIECE
+from paxos_ray.embedding.owner_proxy import OwnerProxy
+from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
+from paxos_ray.wire.errors import PaxosError
+from paxos_ray.wire.large_values import Content
+from paxos_ray.wire.messages import ReplicaRoster
+
+_LIST_TIMEOUT_S = 5.0
+
+
+class _Citizen(NamedTuple):
+    proxy: OwnerProxy
+    id: str
+
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        self.proxy.send(Request(method, arguments, self.id), done)
+
+
+class GatewayLink(ClientLink):
+    """The link to an island behind a gateway, which chooses the relay itself."""
+
+    @override
+    def roster(self) -> ReplicaRoster | None:
+        fields = _list(self._server, "roster", _LIST_TIMEOUT_S)
+        return None if fields is None else ReplicaRoster(*fields)
+
+    @override
+    def citizens(self) -> tuple[str, ...]:
+        return _list(self._server, "citizens", _LIST_TIMEOUT_S) or ()
+
+    @override
+    def citizen(self, id: str) -> _Citizen:
+        return _Citizen(cast(OwnerProxy, self._server), id)
+
+
+class GatewayValueStores(ValueStores):
+    """Transfers large values through a gateway. Each piece is uploaded once for all voters."""
+
+    def __init__(self, proxy: OwnerProxy) -> None:
+        self._proxy = proxy
+
+    @override
+    def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        return _list(self._proxy, "voters", limit_s) or ((), ())
+
+    @override
+    def keep(
+        self, ids: Sequence[str], content: Content, number: int, piece: bytes
+    ) -> dict[str, RemoteCall]:
+        call = self._proxy.call(KEEP_PIECE, (tuple(ids), content, number, piece))
+        futures: dict[str, Future[Any]] = {id: Future() for id in ids}
+        call.future().add_done_callback(partial(_settle_each, futures))
+        return {id: LocalCall(future) for id, future in futures.items()}
+
+    @override
+    def has(self, id: str, content: Content) -> RemoteCall:
+        return self._proxy.start(Request("has_value", (content,), id))
+
+    @override
+    def read(self, id: str, content: Content, number: int) -> RemoteCall:
+        return self._proxy.start(Request("read_piece", (content, number), id))
+
+
+def _settle_each(futures: dict[str, Future[Any]], call: Future[Any]) -> None:
+    for id, future in futures.items():
+        if (error := call.exception()) is None:
+            settle(future, *call.result()[id])
+        else:
+            future.set_exception(error)
+
+
+def _list(proxy: IslandServer, method: str, limit_s: float) -> Any:
+    """Call one of `LISTS`. Returns None if there is no response."""
+    try:
+        return proxy.call(method, ()).wait(limit_s)
+    except (CallFailed, PaxosError):  # the callers then notice that their client is closed
+        return None

@@ -1,0 +1,182 @@
+"""A client's connection to one of an island's gateways."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import random
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from typing_extensions import override
+
+from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import in_thread
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.client.response import Response
+from paxos_ray.embedding.clients.client_proxy import ClientProxy, Target
+from paxos_ray.embedding.clients.gateway_link import GatewayLink, GatewayValueStores
+from paxos_ray.embedding.clients.worker_client import WorkerClient
+from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome
+from paxos_ray.embedding.gateway_calls import GatewayWelcome
+from paxos_ray.embedding.owner_finder import introduce
+from paxos_ray.embedding.owner_record import Owner
+from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, connect_to_gateway
+from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES
+from paxos_ray.lines.line import Line
+from paxos_ray.machines.errors import TooLarge
+from paxos_ray.machines.operations import Operation
+from paxos_ray.retry import Backoff, Deadline
+from paxos_ray.wire.addresses import Endpoint, parse_gateway
+from paxos_ray.wire.errors import (
+    InvalidArgument,
+    IslandReplaced,
+    NotAdmitted,
+    SecretNeeded,
+    UnknownIsland,
+    UpgradeNeeded,
+)
+from paxos_ray.wire.signing import NO_SECRET, SECRET_VARIABLE
+
+RETRY_DELAYS_S = 0.05, 0.5
+"""The backoff range after all addresses have failed."""
+
+REJECTION_S = 5.0
+"""How long calls fail after a first connection was rejected, before handles try again."""
+
+_END_SESSION_TIMEOUT_S = 1.0
+_MAX_OPERATION_BYTES = MAX_MESSAGE_BYTES - (8 << 20)  # leaves space for the rest of its batch
+
+
+class _Candidate(NamedTuple):
+    endpoint: Endpoint
+    ip: str
+
+
+class _GatewayClient(WorkerClient):
+    """Rejects a call that is too large for a gateway, since it would block its session forever."""
+
+    @override
+    def _route(self, operation: Operation, response: Response[Any], is_query: bool) -> None:
+        may_be_large = response.weight > _MAX_OPERATION_BYTES // 8  # a weight is an estimate
+        if may_be_large and (size := len(pickle.dumps(operation, 5))) > _MAX_OPERATION_BYTES:
+            self.flow_control.leave(response.weight, 1)
+            why = f"the call has {size:,} bytes, but a gateway takes {_MAX_OPERATION_BYTES:,}"
+            response.set_error(TooLarge(f"{why}: split it, or use a large map"))
+        else:
+            super()._route(operation, response, is_query)
+
+
+class GatewayProxy(ClientProxy):
+    """Connects to any gateway at the target's URL that can reach the island.
+
+    A rejection fails the calls only if no gateway has accepted this client yet. Later, it counts as
+    an outage, so that one misconfigured gateway cannot end a working client's session.
+    """
+
+    _link_class = GatewayLink
+    _client_class = _GatewayClient
+
+    def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
+        self._address = parse_gateway(target.directory)
+        self._backoff = Backoff(*RETRY_DELAYS_S)
+        self._random = random.Random()  # the program may have seeded the global one
+        self._last_used: _Candidate | None = None
+        self._rejection = Deadline(None)
+        super().__init__(target, unpickle)
+        self.value_stores = GatewayValueStores(self)
+
+    @property
+    @override
+    def is_replaceable(self) -> bool:
+        return self.is_orphan or (not self.running and self._rejection.expired)
+
+    @override
+    def end_session(self) -> None:
+        if self._line is not None:
+            self.client.leave_session(_END_SESSION_TIMEOUT_S)
+
+    # -- in the event loop --------------------------------------------------------------------
+
+    @override
+    async def _try_to_connect(self) -> Line | str:
+        problems: dict[str, None] = {}  # an ordered set
+        rejection: Exception | None = None
+        for candidate in await self._resolve(problems):
+            try:
+                return await self._try_gateway(candidate)
+            except IslandReplaced:
+                raise
+            except (InvalidArgument, NotAdmitted, UnknownIsland, UpgradeNeeded) as error:
+                rejection = error
+                problems[str(error)] = None
+            except (OSError, CallFailed) as error:
+                problems[f"{candidate.endpoint}: {error}"] = None
+        if rejection is not None and self._last_used is None:
+            self._rejection = Deadline(REJECTION_S)
+            raise rejection
+        return f"no gateway is serving island {self.name!r} ({'; '.join(problems)})"
+
+    @override
+    async def _wait_to_retry(self) -> None:
+        await asyncio.sleep(self._backoff.next_s() * self._random.uniform(0.5, 1.0))
+
+    async def _resolve(self, problems: dict[str, None]) -> list[_Candidate]:
+        """Look up all names again, and return their addresses in the order to try them."""
+        candidates: set[_Candidate] = set()
+
+        async def resolve(endpoint: Endpoint) -> None:
+            try:
+                async with asyncio.timeout(None if is_only else CONNECT_TIMEOUT_S):
+                    # The loop's own lookup needs an executor, which rejects work during exit.
+                    found = await in_thread(socket.getaddrinfo, *endpoint, 0, socket.SOCK_STREAM)
+            except OSError as error:
+                why = error.strerror or "the lookup timed out"
+                problems[f"the name {endpoint.host} cannot be resolved: {why}"] = None
+            else:
+                candidates.update(_Candidate(endpoint, str(address[0])) for *_, address in found)
+
+        is_only = len(self._address.endpoints) == 1  # a slow lookup then delays no other
+        await asyncio.gather(*map(resolve, self._address.endpoints))
+        shuffled = self._random.sample(list(candidates), len(candidates))
+        return sorted(shuffled, key=lambda candidate: candidate == self._last_used)
+
+    async def _try_gateway(self, candidate: _Candidate) -> Line:
+        credentials = self._target.credentials
+        if not credentials.secret:
+            raise SecretNeeded(
+                f"a gateway needs its secret: pass secret= to attach, or set {SECRET_VARIABLE}; on "
+                "the command line, `paxos-ray --secret-file FILE …`"
+            )
+        line = await connect_to_gateway(self.name, *candidate, credentials, self._tls)
+        with ExitStack() as on_failure:
+            on_failure.callback(line.close)
+            if (fields := await introduce(line, ATTACH, NO_SECRET)) is None:
+                raise TimeoutError("it did not respond")
+            welcome = GatewayWelcome.parse(fields)
+            if not welcome.has_secret:
+                self.credentials = NO_SECRET.under(self.credentials.root)
+            self._accept(
+                Owner(pid=welcome.worker_pid, command=welcome.worker_command),
+                ClientWelcome(welcome.root, "", welcome.history, welcome.follows_stop),
+                f"at {candidate.endpoint}",
+            )
+            on_failure.pop_all()
+        self._last_used = candidate
+        self._backoff.reset()
+        return line
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext | None:
+        if not self._address.uses_tls:
+            return None
+        try:
+            return ssl.create_default_context(cafile=self._address.authority or None)
+        except OSError as error:
+            raise InvalidArgument(
+                f"the certificates in {self._address.authority} cannot be read: {error.strerror}"
+            ) from None

@@ -1,0 +1,217 @@
+"""One client's connection to a gateway: what it may ask for, and how much at a time."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from collections import deque
+from functools import partial
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.embedding.command_calls import ATTACH, CALL, GROUP_STAGE, Request
+from paxos_ray.embedding.gateway_calls import (
+    CITIZEN_METHODS,
+    COORDINATOR_QUERIES,
+    KEEP_PIECE,
+    LISTS,
+    RELAY_METHODS,
+)
+from paxos_ray.gateway.greeted_line import Admission, GreetedLine
+from paxos_ray.gateway.upstream import Channel, Upstream
+from paxos_ray.lines.frames import NOTHING
+from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES
+from paxos_ray.lines.server import Respond
+from paxos_ray.local.server import Done, outcome_of
+from paxos_ray.retry import spawn
+from paxos_ray.wire import requests
+from paxos_ray.wire.errors import InvalidArgument
+
+MAX_CALLS = 1_024
+MAX_CALL_BYTES = 128 << 20
+"""With this many calls or bytes in flight, the gateway stops reading from the connection."""
+
+MAX_PIECES = 4
+"""How many pieces of large values are fetched at a time, since a small call returns megabytes."""
+
+_METHODS = RELAY_METHODS | COORDINATOR_QUERIES | CITIZEN_METHODS | LISTS
+_METHODS |= {KEEP_PIECE, "exchange", "adopt", "start_hosts", "supervise"}
+_REQUESTS = (
+    *(requests.ReadLimits, requests.ReadEvents, requests.ReadSamples),
+    *(requests.ReportActivity, requests.ReportWaits),
+    # the backup of an embedded island
+    *(requests.WriteErasure, requests.ReadRows, requests.FetchSnapshot, requests.FetchStreamed),
+)
+_LONG_POLLS = "watch", "holders", "progress"
+
+
+class Connection(GreetedLine):
+    """Forwards a client's calls. Closing it has no effect on the client's session."""
+
+    def __init__(self, upstream: Upstream, admission: Admission) -> None:
+        methods = {ATTACH: self._attach, CALL: self._serve, GROUP_STAGE: self._report_stage}
+        super().__init__(methods, admission)
+        self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._upstream = upstream
+        self._has_attached = False
+        self._channel: Channel | None = None
+        self._channel_closed: asyncio.Future[None] | None = None
+        self._calls = 0
+        self._call_bytes = 0
+        self._long_polls = 0
+        self._is_full = False
+        self._is_draining = False
+        self._is_writable = True
+        self._pieces = 0
+        self._waiting_pieces: deque[tuple[Request, Done]] = deque()
+
+    def send_heartbeat(self) -> None:
+        """Show the client that the gateway is alive, unless it has other data to receive."""
+        if not self._transport.is_closing() and not self._transport.get_write_buffer_size():
+            self._send(0, NOTHING, b"")
+
+    def drain(self) -> None:
+        """Take no more calls, and close once those in flight have their responses."""
+        self._is_draining = True
+        self.pause()
+        self._check_load()
+
+    @override
+    def data_received(self, data: bytes) -> None:
+        try:
+            super().data_received(data)
+        except ValueError:  # a malformed `HELLO` frame
+            self.close()
+        if self._frames.expected_bytes > MAX_MESSAGE_BYTES:
+            self.close()
+
+    @override
+    def connection_lost(self, error: Exception | None, /) -> None:
+        super().connection_lost(error)
+        self.closed.set_result(None)
+        self._waiting_pieces.clear()
+        if self._channel is not None and self._channel_closed is not None:
+            self._channel_closed.remove_done_callback(self._on_island_lost)
+            self._channel.close()
+
+    @override
+    def pause_writing(self) -> None:
+        self._is_writable = False
+        super().pause_writing()
+
+    @override
+    def resume_writing(self) -> None:
+        self._is_writable = True
+        self._fetch_pieces()
+        super().resume_writing()
+
+    @override
+    def _respond(self, number: int, result: bytes | None, error: BaseException | None) -> None:
+        if self._transport.is_closing():
+            return
+        if self._transport.get_write_buffer_size() > MAX_MESSAGE_BYTES:
+            self.close()  # the client is not reading, and will ask again if it wakes up
+        else:
+            super()._respond(number, result, error)
+
+    def _attach(self, _: bytes, respond: Respond) -> None:
+        async def attach() -> None:
+            try:
+                channel = await self._upstream.open_channel()
+            except CallFailed as error:
+                respond(None, error)
+                self.finish()
+                return
+            if self.closed.done():
+                channel.close()
+                return
+            self._channel = channel
+            self._channel_closed = channel.closed
+            channel.closed.add_done_callback(self._on_island_lost)
+            respond(pickle.dumps(channel.welcome._asdict()), None)
+
+        if self._has_attached:
+            raise InvalidArgument("this connection has already attached")
+        self._has_attached = True
+        spawn(attach())
+
+    def _on_island_lost(self, _: object) -> None:
+        self.finish()
+
+    def _attached_channel(self) -> Channel:
+        if self._channel is None:
+            raise InvalidArgument("a connection must attach before its first call")
+        return self._channel
+
+    def _report_stage(self, pickled: bytes, respond: Respond) -> None:
+        self._attached_channel().ask_stage(pickled, respond)
+
+    def _serve(self, pickled: bytes, respond: Respond) -> None:
+        channel = self._attached_channel()
+        request = Request._make(pickle.loads(pickled))
+        if request.method not in _METHODS:
+            _check_request(request)
+        size = len(pickled)
+        is_poll = request.method in _LONG_POLLS
+
+        def done(result: Any, error: Exception | None) -> None:
+            respond(*outcome_of(pickle.dumps, (result, error)))
+            self._calls -= 1
+            self._call_bytes -= size
+            self._long_polls -= is_poll
+            if self._is_full or self._is_draining:
+                self._check_load()
+
+        self._calls += 1
+        self._call_bytes += size
+        self._long_polls += is_poll
+        if request.method == "read_piece":
+            self._waiting_pieces.append((request, done))
+            self._fetch_pieces()
+        else:
+            _send(channel, request, done)
+        self._check_load()
+
+    def _check_load(self) -> None:
+        was_full = self._is_full
+        self._is_full = self._calls >= MAX_CALLS or self._call_bytes >= MAX_CALL_BYTES
+        if self._is_full and not was_full:
+            self.pause()
+        elif was_full and not self._is_full:
+            self.resume()
+        if self._is_draining and self._calls == self._long_polls:
+            self.finish()
+
+    def _fetch_pieces(self) -> None:
+        while self._waiting_pieces and self._is_writable and self._pieces < MAX_PIECES:
+            request, done = self._waiting_pieces.popleft()
+            self._pieces += 1
+            _send(self._attached_channel(), request, partial(self._on_piece, done))
+
+    def _on_piece(self, done: Done, result: Any, error: Exception | None) -> None:
+        done(result, error)
+        self._pieces -= 1
+        self._fetch_pieces()
+
+
+def _send(channel: Channel, request: Request, done: Done) -> None:
+    try:
+        channel.send(request, done)
+    except Exception as error:  # noqa: BLE001 - the arguments are malformed, which the client is told
+        done(None, CallFailed(f"{type(error).__name__}: {error}"))
+
+
+def _check_request(request: Request) -> None:
+    """Raise `InvalidArgument` or `UpgradeNeeded` unless this is a request that clients may send."""
+    name = request.method
+    if name == requests.REQUEST:
+        parsed = requests.parse_request(*request.arguments)
+        if isinstance(parsed, _REQUESTS):
+            return
+        name = type(parsed).__name__
+    raise InvalidArgument(
+        f"a gateway does not forward {name}: do that on the island's Ray cluster, or in the "
+        "program that embeds it"
+    )

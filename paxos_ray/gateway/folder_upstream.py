@@ -1,0 +1,141 @@
+"""Forwards calls to the worker of an embedded island.
+
+Each client gets its own line to the worker, so the worker paces it, reports its groups' stages and
+finishes its watches just as for a client of the folder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from typing_extensions import override
+
+from paxos_ray.client.interfaces import ProcessLost
+from paxos_ray.embedding.clients.worker_proxy import no_worker_message, older_worker_message
+from paxos_ray.embedding.command_calls import (
+    ATTACH_FORWARDED,
+    CALL,
+    GROUP_STAGE,
+    ClientWelcome,
+    Request,
+)
+from paxos_ray.embedding.gateway_calls import CITIZEN_METHODS, KEEP_PIECE, GatewayWelcome
+from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
+from paxos_ray.embedding.owner_proxy import on_response
+from paxos_ray.embedding.owner_record import PROTOCOL
+from paxos_ray.embedding.owner_socket import Address
+from paxos_ray.gateway.upstream import Channel, Upstream
+from paxos_ray.lines.line import Done as LineDone
+from paxos_ray.lines.line import Line
+from paxos_ray.local.server import Done
+from paxos_ray.wire.errors import NotAdmitted, StorageError, WrongSecret
+from paxos_ray.wire.signing import NO_SECRET, Credentials
+
+
+class _WorkerChannel(Channel):
+    def __init__(self, line: Line, welcome: GatewayWelcome, citizen_id: str) -> None:
+        self.welcome = welcome
+        self.closed = line.closed
+        self._line = line
+        ids = (citizen_id,)
+        self._lists = {"roster": (1, ids), "citizens": ids, "voters": (ids, ids)}
+
+    @override
+    def send(self, request: Request, done: Done) -> None:
+        method, arguments, _ = request
+        if method in self._lists:
+            done(self._lists[method], None)
+            return
+        if method == KEEP_PIECE:
+            request = Request(method, arguments[1:])
+            done = partial(_report_for, arguments[0], done)
+        elif method in CITIZEN_METHODS:
+            request = Request(method, arguments)
+        self._line.call(CALL, pickle.dumps(tuple(request)), partial(on_response, done))
+
+    @override
+    def ask_stage(self, pickled_group: bytes, done: LineDone) -> None:
+        self._line.call(GROUP_STAGE, pickled_group, done)
+
+    @override
+    def close(self) -> None:
+        self._line.close()
+
+
+def _report_for(ids: tuple[str, ...], done: Done, result: Any, error: Exception | None) -> None:
+    done(dict.fromkeys(ids, (result, None)), error)
+
+
+class FolderUpstream(Upstream):
+    """The island in `directory`, which is the island's own."""
+
+    def __init__(self, name: str, directory: Path, credentials: Credentials) -> None:
+        super().__init__(name)
+        self._directory = directory
+        self._credentials = credentials
+        self._finder = OwnerFinder(directory)
+        self._address: Address | None = None
+
+    @override
+    async def run(self) -> None:
+        while True:
+            try:
+                channel = await self._connect()
+            except (ProcessLost, NotAdmitted, StorageError) as error:
+                if not isinstance(error, ProcessLost) and not self.is_checked.is_set():
+                    raise
+                self._report(str(error))
+                await self._finder.wait_to_retry(self._address)
+            else:
+                self._report(None)
+                with ExitStack() as stack:
+                    stack.callback(channel.close)
+                    await asyncio.shield(channel.closed)
+
+    @override
+    async def open_channel(self) -> Channel:
+        try:
+            return await self._connect()
+        except (NotAdmitted, StorageError) as error:  # not the client's fault, so it waits
+            raise ProcessLost(f"it cannot use island {self.name!r}: {error}") from None
+
+    async def _connect(self) -> Channel:
+        owner, address = self._finder.find()
+        self._address = None if owner.is_visitor else address  # a command runs no actors
+        if (line := await self._finder.open_line(self._address)) is None:
+            raise ProcessLost(no_worker_message(self.name, self._directory, owner))
+        with ExitStack() as on_failure:
+            on_failure.callback(line.close)
+            if ATTACH_FORWARDED not in line.methods or owner.protocol != PROTOCOL:
+                raise ProcessLost(older_worker_message(self.name, owner, "a gateway"))
+            response, has_secret = await self._introduce(line)
+            if response is None:
+                raise ProcessLost(no_worker_message(self.name, self._directory, owner))
+            on_failure.pop_all()
+        fields, python = response
+        worker = ClientWelcome._make(fields)
+        welcome = GatewayWelcome(
+            root=worker.root,
+            has_secret=has_secret,
+            python=python,
+            history=worker.history,
+            follows_stop=worker.follows_stop,
+            worker_pid=owner.pid,
+            worker_command=owner.command,
+        )
+        return _WorkerChannel(line, welcome, worker.citizen_id)
+
+    async def _introduce(self, line: Line) -> tuple[Any, bool]:
+        """Return the worker's response, and whether the island has the gateway's secret."""
+        try:
+            return await introduce(line, ATTACH_FORWARDED, self._credentials), True
+        except WrongSecret as mismatch:
+            try:
+                return await introduce(line, ATTACH_FORWARDED, NO_SECRET), False
+            except NotAdmitted:
+                raise mismatch from None

@@ -1,0 +1,164 @@
+"""Finds an island on Ray, and keeps checking that the gateway can reach it."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from ray.exceptions import RayError
+from typing_extensions import override
+
+from paxos_ray.client.event_loop import in_thread, set_outcome
+from paxos_ray.client.interfaces import CallFailed, ProcessLost
+from paxos_ray.core.log import NOTHING
+from paxos_ray.embedding.command_calls import Request
+from paxos_ray.gateway.ray_channel import RayChannel
+from paxos_ray.gateway.upstream import Channel, Upstream
+from paxos_ray.machines import decode_replies
+from paxos_ray.machines.actors.calls import ALL_SUMMARIES
+from paxos_ray.machines.actors.schema.answers import hosts_in
+from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.retry import spawn
+from paxos_ray.transport.link import RayLink
+from paxos_ray.transport.lookup import identified
+from paxos_ray.transport.older_releases import refuse_older_island
+from paxos_ray.transport.ray_calls import named, unknown
+from paxos_ray.wire.codec import seal, unseal
+from paxos_ray.wire.errors import (
+    NotAdmitted,
+    PaxosError,
+    RayNotInitialised,
+    UpgradeNeeded,
+    WrongSecret,
+)
+from paxos_ray.wire.reports import Progress
+from paxos_ray.wire.requests import REQUEST, ReportActivity
+from paxos_ray.wire.settings import COORDINATOR
+from paxos_ray.wire.signing import NO_SECRET, Credentials
+
+CHECK_INTERVAL_S = 1.0
+
+UNREACHABLE_AFTER_S = 6.0
+"""How long both relays can be silent before the gateway sends its clients to other gateways."""
+
+_EMPTY_READ = seal((NOTHING, 0.0, 0, seal([])))  # see `ReplicaReads`
+
+
+class RayUpstream(Upstream):
+    """The island on the cluster that this process is connected to.
+
+    The gateway has a link but no `Client`, so it has no session that could end with its process.
+    """
+
+    def __init__(self, name: str, credentials: Credentials) -> None:
+        super().__init__(name)
+        self._credentials = credentials
+        self._channel: RayChannel | None = None
+        self._known: set[str] = set()  # the citizens and hosts that have responded
+
+    @override
+    async def run(self) -> None:
+        while True:
+            try:
+                await self._serve(await in_thread(self._find))
+            except RayNotInitialised:
+                raise
+            except (PaxosError, RayError, OSError, RuntimeError) as error:
+                if isinstance(error, NotAdmitted | UpgradeNeeded) and not self.is_checked.is_set():
+                    raise
+                self._report(str(error))
+                await asyncio.sleep(CHECK_INTERVAL_S)
+
+    @override
+    async def open_channel(self) -> Channel:
+        if self._channel is None or self.problem is not None:
+            raise ProcessLost(self.problem)
+        return self._channel
+
+    def _find(self) -> RayLink:
+        try:
+            coordinator = named(COORDINATOR, self.name)
+            try:
+                peer = identified(self.name, coordinator, self._credentials)
+            except WrongSecret:  # the island may have none
+                peer = identified(self.name, coordinator, NO_SECRET)
+                if not peer.credentials.root:
+                    raise
+        except ValueError:
+            raise unknown(self.name) from None
+        link = RayLink(self.name, peer)
+        refuse_older_island(link)
+        return link
+
+    async def _serve(self, link: RayLink) -> None:
+        """Serve one incarnation of the island, and raise the reason why it has ended."""
+        channel = self._channel = RayChannel(link)
+        self._known = set()
+        tasks = spawn(channel.relay.run()), spawn(self._check(channel))
+        try:
+            raise await channel.ended
+        finally:
+            self._channel = None
+            set_outcome(channel.closed, None, None)
+            for task in tasks:
+                task.cancel()
+
+    async def _check(self, channel: RayChannel) -> None:
+        loop = asyncio.get_running_loop()
+        has_level = False  # clients assume `OLDEST_SERVED`. See `client.level_gate`
+        progressed_at = loop.time()
+        while True:
+            answer, progress = await asyncio.gather(
+                _result(channel, Request("read", (seal([ALL_SUMMARIES]),))),
+                _result(channel, Request("progress", ())),
+            )
+            if answer is not None:
+                answer = unseal(answer)
+                has_level = answer.level >= OLDEST_SERVED
+                self._meet_hosts(channel, decode_replies(answer.replies)[0].value)
+            if progress is not None:
+                progressed_at = loop.time()
+                self._meet_citizens(channel, progress)
+            silent_s = loop.time() - max(progressed_at, channel.relay.answered_at)
+            if has_level and silent_s < UNREACHABLE_AFTER_S:
+                self._report(None)
+            else:
+                self._report(f"island {self.name!r} is not responding")
+                set_outcome(channel.closed, None, None)
+                channel.closed = loop.create_future()
+            await asyncio.sleep(CHECK_INTERVAL_S)
+
+    def _meet_hosts(self, channel: RayChannel, summaries: Any) -> None:
+        if isinstance(summaries, dict):  # otherwise it describes an error
+            for summary in summaries.values():
+                for host in hosts_in(summary):
+                    request = ReportActivity().plain()
+                    self._meet(channel, Request(REQUEST, tuple(request), host.id))
+
+    def _meet_citizens(self, channel: RayChannel, progress: Progress) -> None:
+        for id in progress.living:
+            self._meet(channel, Request("look", (_EMPTY_READ,), id))
+
+    def _meet(self, channel: RayChannel, request: Request) -> None:
+        """Call a new process once, since Ray cannot look it up later if its head is down."""
+        id = request.host
+        assert id is not None
+
+        def done(_: Any, error: Exception | None) -> None:
+            if isinstance(error, ProcessLost):
+                self._known.discard(id)
+
+        if id not in self._known:
+            self._known.add(id)
+            channel.send(request, done)
+
+
+async def _result(channel: Channel, request: Request) -> Any:
+    """Return a request's result, or None if it fails or is slow."""
+    response: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    channel.send(request, partial(set_outcome, response))
+    with suppress(CallFailed, PaxosError, TimeoutError):
+        return await asyncio.wait_for(response, UNREACHABLE_AFTER_S / 2)
+    return None

@@ -1,0 +1,168 @@
+"""Accepts a gateway's connections, and drains them when it stops."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from paxos_ray.client.event_loop import set_outcome
+from paxos_ray.gateway.connection import Connection
+from paxos_ray.gateway.greeted_line import Admission
+from paxos_ray.gateway.upstream import Upstream
+from paxos_ray.lines.gateway_protocol import HEARTBEAT_INTERVAL_S, Verdict, key_of, name_digest
+from paxos_ray.lines.server import HANDSHAKE_TIMEOUT_S
+from paxos_ray.retry import spawn
+from paxos_ray.wire.signing import Credentials
+
+log = logging.getLogger("paxos_ray")
+
+MAX_STRANGERS = 256
+"""The maximum number of unauthenticated connections.
+
+Beyond this, the IP address with the most loses its oldest one, so a flood displaces only itself.
+"""
+
+DRAIN_TIMEOUT_S = 2.0
+"""How long a stopping gateway waits for the responses to calls in flight."""
+
+_TLS_HANDSHAKE = b"\x16"
+_ACCEPT_RETRY_DELAY_S = 0.1
+
+
+class Gateway:
+    """Serves an island on a listening socket. Use it from the clients' event loop."""
+
+    def __init__(
+        self,
+        upstream: Upstream,
+        credentials: Credentials,
+        tls: ssl.SSLContext | None,
+        max_connections: int,
+    ) -> None:
+        self._upstream = upstream
+        self._tls = tls
+        self._max_connections = max_connections
+        self._admission = Admission(
+            island_digest=name_digest(upstream.name),
+            key=key_of(credentials),
+            needs_tls=tls is not None,
+            vacancy=self._vacancy,
+            is_ready=lambda: upstream.problem is None and not self._is_stopping,
+        )
+        self._connections: set[Connection] = set()
+        self._strangers: dict[str, list[asyncio.Task[None]]] = {}  # by IP address, oldest first
+        self._is_stopping = False
+
+    async def serve(
+        self, listener: socket.socket, on_start: Callable[[], None], stop: asyncio.Event
+    ) -> None:
+        """Serve until `stop` is set, and then drain. Raises the errors of `Upstream.run`.
+
+        Calls `on_start` once the island has been looked for.
+        """
+
+        async def serve_until_stopped() -> None:
+            await self._upstream.is_checked.wait()
+            on_start()
+            await stop.wait()
+
+        listener.setblocking(False)
+        work = self._upstream.run(), self._accept(listener), self._send_heartbeats()
+        tasks = [asyncio.create_task(coroutine) for coroutine in (*work, serve_until_stopped())]
+        tasks.append(asyncio.create_task(stop.wait()))
+        try:
+            finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await self._drain()
+            for task in finished:
+                task.result()
+        finally:
+            for task in (*tasks, *(task for own in self._strangers.values() for task in own)):
+                task.cancel()
+            await asyncio.wait(tasks)  # they must stop using the listener before it is closed
+
+    def _vacancy(self) -> Verdict:
+        if self._is_stopping:
+            return Verdict.STOPPING
+        is_full = len(self._connections) >= self._max_connections
+        return Verdict.FULL if is_full else Verdict.ACCEPTED
+
+    async def _drain(self) -> None:
+        self._is_stopping = True
+        connections = list(self._connections)
+        for connection in connections:
+            connection.drain()
+        if connections:
+            closed = [connection.closed for connection in connections]
+            await asyncio.wait(closed, timeout=DRAIN_TIMEOUT_S)
+        for connection in list(self._connections):
+            connection.close()
+
+    async def _send_heartbeats(self) -> None:
+        while True:
+            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+            for connection in list(self._connections):
+                connection.send_heartbeat()
+
+    async def _accept(self, listener: socket.socket) -> None:
+        while True:
+            await _readable(listener)
+            try:
+                accepted, (ip, *_) = listener.accept()
+            except (BlockingIOError, ConnectionError):
+                continue
+            except OSError:  # too many open files
+                await asyncio.sleep(_ACCEPT_RETRY_DELAY_S)
+                continue
+            if sum(map(len, self._strangers.values())) >= MAX_STRANGERS:
+                max(self._strangers.values(), key=len).pop(0).cancel()
+            task = spawn(self._admit(accepted))
+            self._strangers.setdefault(ip, []).append(task)
+            task.add_done_callback(partial(self._forget_stranger, ip))
+
+    def _forget_stranger(self, ip: str, task: asyncio.Task[None]) -> None:
+        strangers = self._strangers.get(ip, [])
+        if task in strangers:
+            strangers.remove(task)
+        if not strangers:
+            self._strangers.pop(ip, None)
+
+    async def _admit(self, accepted: socket.socket) -> None:
+        """Run both handshakes. The connection is closed if that fails or is cancelled."""
+        with suppress(OSError), accepted:
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+                accepted.setblocking(False)
+                accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                await _readable(accepted)
+                # Without TLS, a caller can still be a probe, or be told that it needs TLS.
+                is_tls = accepted.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE
+                connection = Connection(self._upstream, self._admission)
+                await asyncio.get_running_loop().connect_accepted_socket(
+                    lambda: connection,
+                    socket.socket(fileno=accepted.detach()),
+                    ssl=self._tls if is_tls else None,
+                )
+                await self._register(connection)
+
+    async def _register(self, connection: Connection) -> None:
+        try:
+            if await connection.admitted and self._vacancy() is Verdict.ACCEPTED:
+                self._connections.add(connection)
+                connection.closed.add_done_callback(lambda _: self._connections.discard(connection))
+        finally:
+            if connection not in self._connections:
+                connection.close()
+
+
+async def _readable(sock: socket.socket) -> None:
+    loop = asyncio.get_running_loop()
+    readable: asyncio.Future[None] = loop.create_future()
+    loop.add_reader(sock.fileno(), set_outcome, readable, None, None)
+    try:
+        await readable
+    finally:
+        loop.remove_reader(sock.fileno())

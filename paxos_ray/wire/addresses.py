@@ -1,0 +1,95 @@
+"""Reads the address of an island, which is a gateway's URL, a folder or a Ray cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import NamedTuple, TypeGuard
+from urllib.parse import quote, unquote
+
+from paxos_ray.wire.errors import InvalidArgument
+
+GATEWAY_SCHEME = "paxos-ray://"
+GATEWAY_PORT = 7450
+
+_NOT_A_FOLDER = re.compile(r"|auto|local|(?!file:)[\w+.-]+://.*|[^/]*:\d+", re.DOTALL)
+_ENDPOINT = r"(?a)(?:\[([\da-f:.]+)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}\.?))(?::(\d{1,5}))?"
+_FORM = f"write {GATEWAY_SCHEME}HOST:PORT[,HOST:PORT], optionally with ?ca=FILE or ?tls=off"
+
+
+class Endpoint(NamedTuple):
+    """A host name or IP address, and a port."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+class GatewayAddress(NamedTuple):
+    """The parts of a gateway's URL.
+
+    `authority` is the absolute path of the certificates to trust, or empty for the system's.
+    """
+
+    endpoints: tuple[Endpoint, ...]
+    uses_tls: bool = True
+    authority: str = ""
+
+    @property
+    def url(self) -> str:
+        """The URL in its canonical form, which works from any directory."""
+        url = GATEWAY_SCHEME + ",".join(map(str, self.endpoints))
+        if not self.uses_tls:
+            return f"{url}?tls=off"
+        return f"{url}?ca={quote(os.fsencode(self.authority))}" if self.authority else url
+
+
+def is_gateway(address: str | None) -> TypeGuard[str]:
+    """Return whether an address is meant as a gateway's URL."""
+    return address is not None and address.lower().startswith(GATEWAY_SCHEME)
+
+
+def is_folder(address: str | None) -> TypeGuard[str]:
+    """Return whether an address is a directory, existing or not. Ray addresses have a port."""
+    if address is None or _NOT_A_FOLDER.fullmatch(address):
+        return False
+    is_path = os.path.isdir(address) or address.startswith(("/", ".", "~", "file:"))
+    return is_path or ":" not in address
+
+
+def checked_address(address: object, storage: object) -> str:
+    """Return an `address` argument as a string. Raises `InvalidArgument`."""
+    if storage is not None:
+        raise InvalidArgument("pass either address or storage, not both")
+    if isinstance(address, os.PathLike):
+        return os.path.abspath(os.path.expanduser(os.fsdecode(address)))
+    if not isinstance(address, str) or address in ("", "local"):
+        raise InvalidArgument(
+            f"address must be a gateway's URL, a folder or a running Ray cluster, not {address!r}"
+        )
+    return address
+
+
+def parse_gateway(url: str) -> GatewayAddress:
+    """Parse a gateway's URL. Raises `InvalidArgument`, without quoting a possible secret."""
+    hosts, _, option = url[len(GATEWAY_SCHEME) :].partition("?")
+    if "@" in hosts:
+        raise InvalidArgument("a gateway's address contains no secret: pass that separately")
+    endpoints = tuple(map(_parse_endpoint, hosts.removesuffix("/").lower().split(",")))
+    if option in ("", "tls=off"):
+        return GatewayAddress(endpoints, uses_tls=not option)
+    name, _, file = option.partition("=")
+    if name != "ca" or not file or "&" in file:
+        raise InvalidArgument(f"a gateway's address has an invalid option: {_FORM}")
+    authority = os.path.expanduser(unquote(file, errors="surrogateescape"))
+    return GatewayAddress(endpoints, authority=os.path.abspath(authority))
+
+
+def _parse_endpoint(text: str) -> Endpoint:
+    match = re.fullmatch(_ENDPOINT, text)
+    port = 0 if match is None else int(match[3] or GATEWAY_PORT)
+    if match is None or not 0 < port < 1 << 16:
+        raise InvalidArgument(f"{text!r} is not a gateway's host and port: {_FORM}")
+    return Endpoint(match[1] or match[2], port)
