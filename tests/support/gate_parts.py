@@ -77,6 +77,7 @@ PARTS = {
         "coordinator/relaying/test_dead_clients.py",
         "durable",
         "embedding",
+        "gateway",
         "handles",
         "hosting",
         "island",

@@ -28,8 +28,10 @@ from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, connect_to_gateway
 from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES
 from paxos_ray.lines.line import Line
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.pickling.other_pythons import other_pythons
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.addresses import Endpoint, parse_gateway
 from paxos_ray.wire.errors import (
@@ -166,6 +168,8 @@ class GatewayProxy(ClientProxy):
                 f"at {candidate.endpoint}",
             )
             on_failure.pop_all()
+        if welcome.python != PYTHON:
+            other_pythons.add(welcome.python)
         self._last_used = candidate
         self._backoff.reset()
         return line

@@ -52,6 +52,7 @@ from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
 from paxos_ray.machines.pickling.code_observers import observed
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.host_packer import host_packer_of
+from paxos_ray.machines.pickling.other_pythons import load_received, other_pythons, without_bytecode
 from paxos_ray.machines.pickling.outlines import (
     error_stand_in,
     generic_model,
@@ -289,6 +290,8 @@ def unpack(
     """
     token = _catalogue.set(catalogue)
     try:
+        if find is None and other_pythons and catalogue is None:
+            return load_received(packed, buffers)
         if find is None:
             return pickle.loads(packed, buffers=buffers)
         return _Finder(packed, find, buffers).load()
@@ -313,7 +316,13 @@ class _Finder(pickle.Unpickler):
 
     def find_class(self, module: str, name: str) -> Any:
         found = self._find(module, name)
-        return super().find_class(module, name) if found is None else found
+        found = super().find_class(module, name) if found is None else found
+        return guarded(module, name, found) if other_pythons else found
+
+
+def guarded(module: str, name: str, found: Any) -> Any:
+    """Apply `without_bytecode`, unless a host or citizen in this process is loading the value."""
+    return without_bytecode(module, name, found) if _catalogue.get() is None else found
 
 
 def makes_code(module: str, name: str) -> bool:
@@ -413,7 +422,7 @@ def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> 
     `keep` is called with each buffer and returns whether to copy it into the pickle.
     """
     buffer = BytesIO()
-    if current_application() is not None:
+    if current_application() is not None or other_pythons:
         _packer(buffer, None, None, keep).dump(value)
     else:
         _plain_packer_of(_pickling)(buffer, protocol=5, buffer_callback=keep).dump(value)
@@ -467,6 +476,8 @@ def _code_of(cls: type, known: Catalogue | None) -> bytes | None:
     # Release 0.2 does not recognize an object's own classes if their package is installed.
     if known is not None and cls in known and is_user_module(cls.__module__):
         return b""
+    if application is None and other_pythons:
+        application = Application(())  # its code is packed for any Python version
     return pack_class(cls) if application is None else _pack_using(cls, application)
 
 
@@ -539,7 +550,9 @@ def _packer_of(pickling: Any) -> Any:
                     if known is None and not is_outline(code):
                         _caller_classes[key_of(value)] = value  # for the values that come back
                     return resolve, (*key_of(value), code)
-            elif type(value) is CodeType and known is not None and known.application:
+            elif type(value) is CodeType and (
+                other_pythons or (known is not None and known.application)
+            ):
                 return by_name.reduce_code(value)
             elif type(value) in by_name.KINDS and (application := _application_for(value, known)):
                 if reduced := _reduce_in(application, value):
@@ -625,7 +638,7 @@ def resolve(module: str, name: str, packed: bytes) -> type:
             return model
     if catalogue is not None:
         return catalogue.find(key, packed)
-    return class_of_caller(key, packed, pickle.loads)
+    return class_of_caller(key, packed, load_received)
 
 
 def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> type:

@@ -26,6 +26,7 @@ def test_the_backoff_of_an_outage_ends_with_it(shop, monkeypatch):
     shop.start_worker()
     island = shop.attach()
     island.counter("sold").increment()
+    assert eventual_read(island).result(SOON_S) == 1  # a gateway's client learns of the citizen
     shop.stop_worker()
     until(lambda: outages)
     read = eventual_read(island)
