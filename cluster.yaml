@@ -201,3 +201,12 @@ worker_start_ray_commands:
     ulimit -n 65536; RAY_gcs_rpc_server_reconnect_timeout_s=600
     RAY_NODE_ZONE=$(cloud-init query availability_zone) RAY_AUTH_MODE=token
     ~/venv/bin/ray start --address=$RAY_HEAD_IP:6379
+  # To serve the island `shop` to programs outside the cluster (docs/gateway.md), add shop.secret and
+  # gateway.pem to `file_mounts`, open port 7450 to those programs, and uncomment these lines. Every
+  # worker then runs a gateway. Point a DNS name or a load balancer at the citizen nodes.
+  # - sudo systemctl stop shop-gateway || true
+  # - >-
+  #   sudo systemd-run --unit=shop-gateway --collect --uid=ubuntu --setenv=RAY_AUTH_MODE=token
+  #   --property=Restart=always --property=RestartSec=3
+  #   ~/venv/bin/paxos-ray --secret-file ~/shop.secret
+  #   gateway shop --listen 0.0.0.0 --certificate ~/gateway.pem

@@ -78,6 +78,7 @@ nav:
       - embedded.md
       - fastapi.md
       - django.md
+      - gateway.md
       - actors.md
       - collections.md
       - workflows.md

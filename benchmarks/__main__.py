@@ -90,6 +90,15 @@ def disk(
 
 
 @app.command()
+def gateway(json: Json = None, trials: int = 7) -> None:
+    """Compare a gateway's client with a client on a node, and with a client of a folder."""
+    from benchmarks.gateway import measure
+
+    console = Console(file=sys.stdout)  # keeps printing while Ray's output is hidden
+    _finish(measure(console, trials), console, json)
+
+
+@app.command()
 def replies(json: Json = None, trials: int = 15) -> None:
     """Compare the latency of `run.ask` with sending a signal and receiving its output."""
     from benchmarks.replies import measure

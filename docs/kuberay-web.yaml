@@ -1,6 +1,7 @@
 # Web servers for an island on the cluster of kuberay.yaml: docs/deployment.md, "On Kubernetes".
 #
-# First launch the island, deploy its class, and create the bearer token for HTTP clients:
+# First launch the island, deploy its class, and prepare kuberay-gateway.yaml. Then create the
+# bearer token for HTTP clients:
 #     kubectl create secret generic shop-web --from-literal=token="$(openssl rand -hex 32)"
 
 apiVersion: apps/v1
@@ -15,15 +16,17 @@ spec:
     metadata:
       labels: { app: shop-web }
     spec:
+      volumes:
+        - name: authority
+          secret: { secretName: shop-gateway-tls, items: [{ key: ca.crt, path: ca.crt }] }
       containers:
         - name: web
           image: registry.example.com/paxos-ray:0.1
-          # Without --storage, the server never launches an island.
           command: [paxos-ray, http, shop, orders, "shop.orders:Order"]
           args:
             - --method=place
             - --signal=approval=bool
-            - --address=ray://paxos-ray-head-svc:10001
+            - --address=paxos-ray://shop-gateway:7450?ca=/etc/gateway/ca.crt
             - --listen=0.0.0.0
             - --port=8000
           ports:
@@ -31,21 +34,19 @@ spec:
           envFrom:
             - secretRef: { name: shop-settings, optional: true }
           env:
-            - name: RAY_AUTH_MODE
-              value: token
-            - name: RAY_AUTH_TOKEN
+            - name: PAXOS_RAY_SECRET
               valueFrom:
-                secretKeyRef: { name: paxos-ray-token, key: auth_token }
+                secretKeyRef: { name: shop-gateway, key: secret }
             - name: PAXOS_RAY_HTTP_TOKEN
               valueFrom:
                 secretKeyRef: { name: shop-web, key: token }
-          # The probes respond only after the server has connected to the island.
+          volumeMounts:
+            - { name: authority, mountPath: /etc/gateway }
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 60
-          # Fails after a restart of the head, which ends every Ray Client session.
           livenessProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 10

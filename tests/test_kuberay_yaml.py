@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable
 from importlib.metadata import requires
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NamedTuple
 
 import pytest
 import ray
@@ -29,6 +29,7 @@ from ray.autoscaler._private.kuberay import autoscaling_config
 from paxos_ray.cli import http_probes
 from paxos_ray.cli.app import app
 from paxos_ray.cli.commands.http import TOKEN
+from paxos_ray.wire.addresses import parse_gateway
 from paxos_ray.wire.labels import ZONE
 
 FILE = Path(__file__).resolve().parent.parent / "docs" / "kuberay.yaml"
@@ -390,26 +391,75 @@ def test_ray_drains_a_pod_for_nearly_all_of_its_grace_period(spec: Spec) -> None
         assert 0 < pod.termination_grace_period_seconds - int(variables.get(variable) or 30) <= 10
 
 
-def test_the_web_servers_fit_the_cluster_and_the_command(config: Config, spec: Spec) -> None:
-    deployment, service = yaml.safe_load_all(FILE.with_name("kuberay-web.yaml").read_text())
+class Server(NamedTuple):
+    """A Deployment of one container, and its Service."""
+
+    name: str
+    port: int
+    pod: Config
+    container: Config
+    variables: Config
+
+
+def read_server(file: str, spec: Spec) -> Server:
+    deployment, service = yaml.safe_load_all(FILE.with_name(file).read_text())
     template = deployment["spec"]["template"]
     assert service["spec"]["selector"] == template["metadata"]["labels"]
-    (web,) = template["spec"]["containers"]
-    program: Any = typer.main.get_command(app)
-    _, name, *words = *web.pop("command"), *web.pop("args")
-    options = program.commands[name].make_context(name, words, **program.context_settings).params
-    assert options["storage"] is None
-    assert options["address"] == f"ray://{config['metadata']['name']}-head-svc:10001"
+    (container,) = template["spec"]["containers"]
+    (port,) = service["spec"]["ports"]
+    assert port["targetPort"] == container["ports"][0]["name"]
+    fields = {key: value for key, value in container.items() if key not in ("command", "args")}
     for kind, path in {"startup": "/livez", "liveness": "/livez", "readiness": "/readyz"}.items():
-        probe = web.pop(f"{kind}Probe")
-        assert probe["httpGet"] == {"path": path, "port": web["ports"][0]["name"]}
+        probe = fields.pop(f"{kind}Probe")
+        assert probe["httpGet"] == {"path": path, "port": port["targetPort"]}
         assert probe["timeoutSeconds"] > http_probes.TIMEOUT_S
-    container = Container.model_validate(web)
-    assert container.ports[0].container_port == options["port"]
-    assert container.image == spec.head_group_spec.template.spec.containers[0].image
-    variables = {variable["name"]: variable.get("valueFrom") for variable in web["env"]}
-    assert variables["RAY_AUTH_TOKEN"]["secretKeyRef"]["name"] == spec.auth_options.secret_name
-    assert TOKEN in variables
+    image = spec.head_group_spec.template.spec.containers[0].image
+    assert Container.model_validate(fields).image == image
+    assert container["volumeMounts"][0]["name"] == template["spec"]["volumes"][0]["name"]
+    variables = {variable["name"]: variable.get("valueFrom") for variable in container["env"]}
+    return Server(service["metadata"]["name"], port["port"], template["spec"], container, variables)
+
+
+def options_of(name: str, *words: str) -> Config:
+    program: Any = typer.main.get_command(app)
+    context = program.commands[name].make_context(name, list(words), **program.context_settings)
+    return dict(context.params)
+
+
+def test_the_gateways_join_the_cluster(config: Config, spec: Spec) -> None:
+    gateway = read_server("kuberay-gateway.yaml", spec)
+    join, serve = gateway.container["args"][0].split("&&")
+    assert f"--address={config['metadata']['name']}-head-svc:6379" in join.split()
+    assert "--num-cpus=0" in join.split()
+    options = options_of(*serve.split()[2:])
+    assert options["port"] == gateway.container["ports"][0]["containerPort"]
+    assert str(options["certificate"].parent) == gateway.container["volumeMounts"][0]["mountPath"]
+    token = gateway.variables["RAY_AUTH_TOKEN"]
+    assert token["secretKeyRef"]["name"] == spec.auth_options.secret_name
+    assert "RAY_gcs_rpc_server_reconnect_timeout_s" in gateway.variables
+
+
+def test_the_web_servers_use_the_gateways(spec: Spec) -> None:
+    web = read_server("kuberay-web.yaml", spec)
+    gateway = read_server("kuberay-gateway.yaml", spec)
+    options = options_of(*web.container["command"][1:], *web.container["args"])
+    assert options["storage"] is None
+    assert options["port"] == web.container["ports"][0]["containerPort"]
+    address = parse_gateway(options["address"])
+    assert address.endpoints == ((gateway.name, gateway.port),)
+    authority = web.pod["volumes"][0]["secret"]
+    assert authority["secretName"] == gateway.pod["volumes"][0]["secret"]["secretName"]
+    (file,) = authority["items"]  # not the private key
+    assert address.authority == f"{web.container['volumeMounts'][0]['mountPath']}/{file['path']}"
+    assert web.variables.keys() == {TOKEN, "PAXOS_RAY_SECRET"}
+    assert web.variables["PAXOS_RAY_SECRET"] == gateway.variables["PAXOS_RAY_SECRET"]
+
+
+def test_the_gateway_in_cluster_yaml_has_valid_options() -> None:
+    head, mark, lines = (FILE.parent.parent / "cluster.yaml").read_text().partition("  # - sudo")
+    config = yaml.safe_load(head + (mark + lines).replace("# ", ""))
+    words = config["worker_start_ray_commands"][-1].split()
+    assert options_of(*words[words.index("gateway") :])["certificate"].name == "gateway.pem"
 
 
 def test_the_image_has_the_clusters_ray_and_the_extras(spec: Spec) -> None:

@@ -124,6 +124,13 @@ class Network:
         finally:
             self._iptables(*table, "--flush", "FORWARD")
 
+    def confine(self, machine: int, port: int) -> None:
+        """Let a machine send nothing but TCP traffic to this port of the others."""
+        source = "--source", address(machine)
+        to_port = "--protocol", "tcp", "--dport", str(port)
+        self._iptables("-A", "FORWARD", *source, *to_port, "--jump", "ACCEPT")
+        self._iptables("-A", "FORWARD", *source, "--jump", "DROP")
+
     def heal(self) -> None:
         """Remove all network faults except those from `losing`."""
         self._iptables("--flush", "FORWARD")

@@ -19,6 +19,7 @@ from paxos_ray import IslandEvent, IslandStatus, StoredIsland
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.requests import ReportDeputy
+from tests.embedding.clients.orders import Order
 from tests.island.load import Load
 from tests.support import soon
 from tests.support.soon import SOON_S, is_whole, until
@@ -55,6 +56,11 @@ def launch(name: str, citizens: int, **options: Any) -> IslandStatus:
 def launch_stored(name: str, citizens: int, storage: str) -> IslandStatus:
     """Launch an island that is stored in the given directory on its nodes."""
     return launch(name, citizens, storage=storage)
+
+
+def deploy_orders(name: str) -> None:
+    """Deploy the class of the tests of clients as the group "orders"."""
+    paxos_ray.attach(name).actors("orders", Order)
 
 
 def stored(name: str, storage: str) -> list[StoredIsland]:

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import textwrap
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -44,12 +45,12 @@ class Programs:
         draft.write_text(HEAD + textwrap.dedent(source))
         draft.replace(self.folder / name)
 
-    def start(self, *arguments: str, **options) -> subprocess.Popen:
-        """Start Python with these arguments."""
+    def start(self, *arguments: str, inside: Sequence[str] = (), **options) -> subprocess.Popen:
+        """Start Python with these arguments, through the command `inside` if it is given."""
         with (self.folder / "output").open("a") as output:
             options = {"stdout": output, "stderr": output, "stdin": subprocess.DEVNULL, **options}
             process = subprocess.Popen(
-                [sys.executable, *arguments], cwd=self.folder, process_group=0, **options
+                [*inside, sys.executable, *arguments], cwd=self.folder, process_group=0, **options
             )
         self._started.append(process)
         return process

@@ -1,12 +1,15 @@
 """The `gateway` command's options, and other commands with a gateway's address."""
 
 import json
+import os
 import re
 import subprocess
 
+import httpx
 import pytest
 
 from paxos_ray.cli.exit_codes import Exit
+from tests.shown import not_printed, programs
 from tests.support.gateways import SECRET
 from tests.support.guide_project import reserved_port
 from tests.support.soon import SOON_S
@@ -61,3 +64,19 @@ def test_a_command_does_not_wait_for_a_missing_gateway(served):
         code, errors = run(served, "counter value shop sold", f"paxos-ray://127.0.0.1:{port}")
     assert code == Exit.NO_CLUSTER
     assert "nothing listens on that port" in errors
+
+
+def test_the_live_page(served):
+    page = start(served, "ui shop --port 0")
+    url = page.stdout.readline().strip()
+    with httpx.Client(timeout=SOON_S, trust_env=False, follow_redirects=True) as browser:
+        assert browser.get(url).status_code == 200
+    assert run(served, "ui")[0] == Exit.USAGE
+
+
+def test_the_guides_example(served):
+    (program,) = programs("docs/gateway.md")
+    variables = os.environ | {"SHOP_ADDRESS": served.gateway.url, "PAXOS_RAY_SECRET": SECRET}
+    program = program.replace('"sold"', '"sold in the guide"')
+    process = served.start("-c", program, env=variables, stdout=subprocess.PIPE, text=True)
+    assert not_printed(program, process.communicate(timeout=SOON_S)[0]) == []

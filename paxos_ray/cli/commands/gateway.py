@@ -19,6 +19,8 @@ from paxos_ray.cli.options import IslandName
 from paxos_ray.cli.output.render import print_line, say
 from paxos_ray.wire.addresses import GATEWAY_PORT, Endpoint, GatewayAddress, is_folder
 
+_HEAD_TIMEOUT_S = 86_400  # the gateway exits sooner, along with its node
+
 
 def gateway(
     name: IslandName,
@@ -88,6 +90,8 @@ def gateway(
         )
     tls = _tls_context(listen, certificate, private_key, no_tls)
     folder = address if is_folder(address) else None
+    # By default, Ray kills this process once the head has been down for a minute.
+    os.environ.setdefault("RAY_gcs_rpc_server_reconnect_timeout_s", str(_HEAD_TIMEOUT_S))
     with bind(listen, port) as listener, nullcontext() if folder else cluster.on_ray(address):
         announce = partial(_announce, listener, tls is not None)
 
