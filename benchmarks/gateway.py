@@ -72,10 +72,11 @@ def _add_calls(report: Report, trials: int, gateways: Gateways) -> None:
     on_node.actors("tallies", Tally, hosts=1)
     gateway = gateways.start("--address", ray.get_runtime_context().gcs_address)
     islands = paxos_ray.attach("shop", address=gateway.url, secret=SECRET), on_node
-    for kind, methods in {
+    calls: dict[str, list[Any]] = {
         "increment": [island.counter("sold").increment for island in islands],
         "actor_call": [island.actors("tallies")[0].add for island in islands],
-    }.items():
+    }
+    for kind, methods in calls.items():
         sides = (partial(_median_ms, method) for method in methods)
         _compare(report, f"gateway.{kind}_over_node", trials, *sides)
         sides = (partial(_pipelined_per_s, method) for method in methods)

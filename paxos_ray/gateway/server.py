@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.gateway.connection import Connection
@@ -66,15 +67,15 @@ class Gateway:
         Calls `on_start` once the island has been looked for.
         """
 
-        async def serve_until_stopped() -> None:
+        async def announce() -> None:
             await self._upstream.is_checked.wait()
             on_start()
             await stop.wait()
 
         listener.setblocking(False)
         work = self._upstream.run(), self._accept(listener), self._send_heartbeats()
-        tasks = [asyncio.create_task(coroutine) for coroutine in (*work, serve_until_stopped())]
-        tasks.append(asyncio.create_task(stop.wait()))
+        tasks: list[asyncio.Task[Any]] = [asyncio.create_task(coroutine) for coroutine in work]
+        tasks += asyncio.create_task(announce()), asyncio.create_task(stop.wait())
         try:
             finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             await self._drain()

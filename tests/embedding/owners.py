@@ -10,6 +10,7 @@ import textwrap
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Self
 
 from tests.support.soon import until
 
@@ -30,7 +31,7 @@ class Programs:
         self.folder = folder
         self._started: list[subprocess.Popen] = []
 
-    def __enter__(self) -> Programs:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
