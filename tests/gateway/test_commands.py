@@ -48,7 +48,7 @@ def run(served, line, address=None):
 
 def test_commands_that_a_client_can_perform(served):
     assert run(served, "counter increment shop sold") == (0, "1\n")
-    assert run(served, "actors call shop orders ann add 2") == (0, "2\n")
+    assert run(served, "actors call shop orders ann add") == (0, "1\n")
     assert json.loads(run(served, "status shop --json")[1])["health"] == "healthy"
 
 
