@@ -1,4 +1,4 @@
-"""Runs `paxos-ray gateway` for the island "shop"."""
+"""Runs `paxos-ray gateway`, by default for the island "shop"."""
 
 from __future__ import annotations
 
@@ -54,24 +54,23 @@ class Gateways(Programs):
             disconnect(f":{port}")
         super().__exit__(*details)
 
-    def command(self, *options: object, secret: str = SECRET, **popen) -> subprocess.Popen:
+    def command(self, *options: object, island="shop", secret=SECRET, **popen) -> subprocess.Popen:
         """Run the command with exactly these options."""
         variables = {**os.environ, "PAXOS_RAY_SECRET": secret}
-        words = "-m", "paxos_ray.cli", "gateway", "shop", *map(str, options)
+        words = "-m", "paxos_ray.cli", "gateway", island, *map(str, options)
         return super().start(*words, env=variables, **popen)
 
-    def start(self, *options: object, port: int = 0, tls: bool = True, secret=SECRET) -> Gateway:
+    def start(self, *options: object, port: int = 0, **names) -> Gateway:
         """Start a gateway, and wait until it has printed its URL."""
-        if tls:
-            if not self.certificate.exists():
-                make_certificate(self.certificate)
-            options += "--certificate", self.certificate
-        process = self.command("--port", port, *options, secret=secret, stdout=subprocess.PIPE)
+        if not self.certificate.exists():
+            make_certificate(self.certificate)
+        options += "--certificate", self.certificate
+        process = self.command("--port", port, *options, **names, stdout=subprocess.PIPE)
         url = process.stdout.readline().decode().strip()
         assert url, self.output
         port = int(re.search(r":(\d+)", url)[1])
         self._ports.append(port)
-        return Gateway(process, port, f"{url}?ca={self.certificate}" if tls else url)
+        return Gateway(process, port, f"{url}?ca={self.certificate}")
 
     def url_of(self, *gateways: Gateway) -> str:
         """Return one URL for several gateways."""
