@@ -18,7 +18,7 @@ from paxos_ray.core.government import Citizen, Cookie, Government, Republic
 from paxos_ray.core.inspection import LegislatorView
 from paxos_ray.core.leader import Leader
 from paxos_ray.core.log import NOTHING, Entry, governments_in
-from paxos_ray.core.message_checks import is_position, is_reply
+from paxos_ray.core.message_checks import is_position, is_reply, malformed_field
 from paxos_ray.core.messages import Kept, Outcome, Pulse, Receipt, Reply, Request
 from paxos_ray.core.next_change import JoinRequest
 from paxos_ray.core.position import Position
@@ -60,9 +60,10 @@ class Legislator(LegislatorView):
         log_bytes: The leader rejects proposals while its untrimmed log weighs at least this much.
         max_stretch: The maximum factor by which timeouts grow while messages are large or slow. By
             default, timeouts are fixed.
-        absence_bytes: The log is retained for an unreachable voter until it weighs this much.
+        absence_bytes: The log is retained for an unreachable voter until it weighs this much. By
+            default, it is not retained, so a returning voter may need a snapshot.
         newcomer_timeout: How long a new citizen that does not have the state yet may be silent
-            before it is removed, in ms. Applies only if it is longer than `timeout`.
+            before it is removed, in ms. By default, and at least, `timeout`.
 
     Raises:
         InvalidArgument: An argument has the wrong type or value.
@@ -205,11 +206,13 @@ class Legislator(LegislatorView):
 
         Raises:
             AlreadyFounded: This Legislator already belongs to an island.
-            InvalidArgument: The last government does not list this citizen, which means that it was
-                removed from the island.
+            InvalidArgument: An argument is malformed, or the last saved government does not list
+                this ID and cookie. A citizen that was removed while it was down resumes normally.
         """
         if type(kept) is not Kept or not kept.entries:
             raise InvalidArgument(f"resume needs a Kept with entries, not {kept!r}")
+        if field := malformed_field(kept):
+            raise InvalidArgument(f"resume cannot use this Kept: its {field} is malformed")
         last = (kept.start, *governments_in(kept.entries))[-1]
         if not last.lists(self._state.id, kept.cookie):
             raise InvalidArgument(f"government {last.position} does not list {self._state.id}")
@@ -269,8 +272,9 @@ class Legislator(LegislatorView):
     def emigrate(self, now: int, id: str) -> Receipt:
         """Remove a citizen as soon as another can take its seat.
 
-        Only the leader accepts this call. If the removal has to wait, the receipt's `why` gives the
-        reason.
+        Only the leader accepts this call. At `parliament_floor`, a voter stays until another
+        citizen joins. The receipt's `why` says so if no change at all is possible now. If the
+        outcome is None, as when the leader removes itself, repeat the call on the new leader.
         """
         if type(id) is not str:
             raise InvalidArgument(f"id must be a string, not {id!r}")

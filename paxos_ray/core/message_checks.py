@@ -6,6 +6,7 @@ well-formed message with false contents.
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 from paxos_ray.core.government import Government
@@ -15,6 +16,7 @@ from paxos_ray.core.messages import (
     Behind,
     Denied,
     Exiled,
+    Kept,
     Lacks,
     Promised,
     Received,
@@ -82,6 +84,20 @@ def is_chain(entries: Any, top: Position | None = None) -> bool:
             return False
         place = number
     return True
+
+
+def malformed_field(kept: Kept) -> str | None:
+    """Return the name of a field that `resume` cannot use, or None."""
+    entries = kept.entries
+    checks = {
+        "start": isinstance(kept.start, Government),
+        "entries": all(isinstance(entry, Entry) for entry in entries)
+        and all(after.previous == before.position for before, after in pairwise(entries)),
+        "promised": isinstance(kept.promised, Ballot),
+        "register": kept.register is None or isinstance(kept.register, Register),
+        "starts": type(kept.starts) is int and kept.starts >= 0,
+    }
+    return next((field for field, is_valid in checks.items() if not is_valid), None)
 
 
 def is_request(request: Any, last: Entry | None) -> bool:

@@ -142,7 +142,13 @@ class GuideIsland:
         is_restart = path.exists()
         try:
             node = self._guide.Node(
-                self.now, id, path, self._republic, ping=PING_MS, timeout=TIMEOUT_MS
+                self.now,
+                id,
+                path,
+                self._republic,
+                found=self._republic is None,
+                ping=PING_MS,
+                timeout=TIMEOUT_MS,
             )
         except Crash:
             self._after(TICK_MS, partial(self._restart, id))
