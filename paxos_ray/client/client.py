@@ -421,6 +421,7 @@ class Client(IslandClient):
         session = self.session
         if session is None:
             return None
+        session.is_closing = True
         future: Future[Any] = self.link.relay.write.remote(encode_close(session.name)).future()
         return future
 

@@ -138,6 +138,7 @@ class ClientSession:
         self.in_flight = 0  # calls in progress
         self.must_repeat = False  # whether all pending operations must be resent
         self.has_lost_writes = False  # whether a recovery lost acknowledged writes
+        self.is_closing = False  # whether this process has asked the island to end it
         self.lifetime_s = 0.0
         self.renewed_at = 0.0  # when the latest acknowledged call was sent, on the caller's clock
         self.grants: dict[Hashable, SessionGrant] = {}  # any thread may change it

@@ -151,7 +151,9 @@ class Grant:
         """See `SessionGrant.session_ended`."""
         if os.getpid() != self._pid:
             return  # the parent of this forked process is still the holder
-        if isinstance(error, OutcomeUnknown):
+        if self._session.is_closing and self.on_lost is None:
+            self.forget()  # as with `ray.shutdown`, this is a release rather than a loss
+        elif isinstance(error, OutcomeUnknown):
             self.lose(SESSION_ENDED)
         elif error is None or self.is_waiting:
             self.forget()
