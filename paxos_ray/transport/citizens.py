@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
+from paxos_ray.client.interfaces import CallFailed, ProcessLost
 from paxos_ray.lines.errors import LineLost
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import Backoff, spawn
@@ -142,7 +143,12 @@ class RelayedCitizen(NamedTuple):
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         """See `RemoteProcess.ask`."""
-        self.relay.ask(ASK_CITIZEN, (self.id, method, arguments), done)
+
+        def answered(result: Any, error: Exception | None) -> None:
+            # The failure may be the relay's, so it does not prove that the citizen has exited.
+            done(result, ProcessLost(str(error)) if isinstance(error, CallFailed) else error)
+
+        self.relay.ask(ASK_CITIZEN, (self.id, method, arguments), answered)
 
 
 class CitizenPeers:

@@ -42,7 +42,7 @@ from paxos_ray.machines import Operation, Reply, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.errors import NoQuorum
+from paxos_ray.wire.errors import NoQuorum, RayNotInitialised
 from paxos_ray.wire.fields import from_fields
 from paxos_ray.wire.messages import ClientAnswer, QueryAnswer, ReplicaRoster
 
@@ -317,7 +317,7 @@ class ReplicaReads:
             self._access.citizens.forget(replica.id)  # on a stored island, it may restart
             self._replicas.avoid(replica, silent=True)
             return
-        if not isinstance(error, ProcessLost):
+        if not isinstance(error, ProcessLost | RayNotInitialised):
             log.warning("island %s, citizen %s: %s", self._island, replica.id, error)
         self._replicas.avoid(replica, silent=False)
 

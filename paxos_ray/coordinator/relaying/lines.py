@@ -132,10 +132,8 @@ def client_server(
         actor = citizen(id)
         if actor is None:
             raise ProcessLost(f"citizen {id} cannot be found")
-        try:  # through Ray, so that a long poll does not occupy the line that carries pulses
-            return await getattr(Peer(actor, credentials), method).remote(*arguments)
-        except RayError:  # the client would take a dead actor for the relay
-            raise ProcessLost(f"citizen {id} cannot be reached") from None
+        # Through Ray, so that a long poll does not occupy the line that carries pulses.
+        return await getattr(Peer(actor, credentials), method).remote(*arguments)
 
     dead_clients = DeadClients(submit)
     others |= {"write": write, "read": read, WATCH: watch, ASK_CITIZEN: ask_citizen}

@@ -23,7 +23,7 @@ from paxos_ray.client.session import BATCH
 from paxos_ray.machines import ERROR, OK, Reply, encode_replies
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.errors import InvalidArgument, RayNotInitialised
 from paxos_ray.wire.messages import ClientAnswer, QueryRequest, ReplicaRoster
 from tests.support.busy import Busy
 from tests.support.collector import comes_in_between
@@ -603,3 +603,10 @@ def test_reads_that_may_take_long_are_sent_separately_and_waited_for(
     long.answers(1, at(1))
     again[0].answers(2, at(1))
     assert (response.result(SOON_S), short.result(SOON_S)) == (1, 2)
+
+
+def test_a_call_that_fails_because_ray_is_shutting_down_logs_nothing(world, caplog):
+    world.read()
+    world.asked().future.set_exception(RayNotInitialised("Ray was shut down in this process"))
+    world.asked()
+    assert not caplog.records
