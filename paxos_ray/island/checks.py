@@ -157,7 +157,7 @@ def check_disks(control: Control, settings: Settings, citizens: int, deadline: D
     """
     if settings.storage is not None:
         began = time.monotonic()
-        disks.check_disks(control.ask("survey", with_grace(deadline), False, _SURVEY_S), citizens)
+        disks.check_disks(control.survey(with_grace(deadline), False, _SURVEY_S), citizens)
         deadline.postpone(time.monotonic() - began)
 
 

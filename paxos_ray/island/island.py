@@ -32,7 +32,7 @@ from paxos_ray.wire.errors import (
     shut_down_error,
 )
 from paxos_ray.wire.events import IslandEvent, event_now
-from paxos_ray.wire.reports import IslandReport, Progress
+from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.requests import RaiseLevel
 from paxos_ray.wire.settings import Autoscale
 from paxos_ray.wire.signing import Credentials
@@ -151,9 +151,7 @@ class Island(IslandActors):
         if not digests:
             limit_s = min(limit_s, ATTEMPT_TIMEOUT_S - _COORDINATOR_DELAY_S)
         attempt_s = limit_s + _COORDINATOR_DELAY_S
-        report: IslandReport = self._control.ask(
-            "survey", deadline, digests, limit_s, attempt_s=attempt_s
-        )
+        report = self._control.survey(deadline, digests, limit_s, attempt_s)
         if report.release is None and not report.is_embedded:
             from paxos_ray.transport.older_releases import with_releases
 
