@@ -26,8 +26,10 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.machines import LEVEL, Replica, encode_batch, encode_open, encode_raise, value_of
 from paxos_ray.machines.actors.calls import ChangeMethod, Store, change_of, query_of
+from paxos_ray.machines.actors.schema.attribute_rows import GivenAttributes
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.limit_rows import Bounds
+from paxos_ray.machines.actors.schema.rows import SlotCommit, plain_row
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, RunRow
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.operations import Operation
@@ -154,14 +156,22 @@ class _Store:
     def _add(self, tenant: str) -> None:
         key = next(self._names)
         self._change(
-            Store.start_run, key, "id", "answer", b"", b"", True, attributes=(tenant, 0, ())
+            Store.start_run,
+            key,
+            "id",
+            "answer",
+            b"",
+            b"",
+            True,
+            attributes=plain_row(GivenAttributes(tenant, 0, ())),
         )
         self._commit(key, RUNNING)
         self._keys[key] = tenant
 
     def _commit(self, key: str, state: str) -> None:
         row = RunRow(0, key, "id", "", state).plain()
-        self._change(Store.commit_turns, "h-1", [(0, 1, next(self._commits))], runs=[row])
+        commit = plain_row(SlotCommit(0, 1, next(self._commits)))
+        self._change(Store.commit_turns, "h-1", [commit], runs=[row])
 
     def _change(
         self, method: ChangeMethod[P, object], /, *args: P.args, **kwargs: P.kwargs

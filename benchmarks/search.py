@@ -23,6 +23,7 @@ from benchmarks.report import Report
 from paxos_ray.machines import LEVEL, Replica, encode_batch, encode_open, encode_raise
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
+from paxos_ray.machines.actors.schema.rows import fields_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
@@ -93,12 +94,12 @@ class _Filled:
         times_s = []
         while before and count < PAGE_RUNS:
             query = query_of(
-                _GROUP, Store.find_runs, tuple(wanted), before, PAGE_RUNS - count, True
+                _GROUP, Store.find_runs, plain_row(wanted), before, PAGE_RUNS - count, True
             )
             began = perf_counter()
             found = Found._make(replica.query(*query))
             times_s.append(perf_counter() - began)
-            count += len(RunsWithOutput(*found.runs).records)
+            count += len(RunsWithOutput(*fields_of(found.runs)).records)
             before = found.before
         return _Timing(count, sum(times_s), max(times_s))
 

@@ -47,14 +47,13 @@ from paxos_ray.machines.actors.schema.answers import Summary, hosts_in, start_er
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, bounds_of, decode_key, encode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS
-from paxos_ray.machines.actors.schema.rows import DeadMail
+from paxos_ray.machines.actors.schema.rows import DeadMail, Plain, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.actors.schema.step_rows import ERASED, AttemptRecord
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import CircularCall, InvalidClass, WrongRunState, island_held
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
-from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
 from paxos_ray.wire.requests import ReportActivity
@@ -298,7 +297,7 @@ class Actors(Messages, Generic[T]):
 
     def _detached_attempts(self, encoded_key: str) -> list[AttemptRecord]:
         attempts = self._read(query_of(self.name, Store.attempts, [encoded_key]), TIMEOUT_S)
-        return [AttemptRecord._make(record) for _, record in attempts]
+        return [parser_of(AttemptRecord)(record) for _, record in attempts]
 
     def _wait_until_fenced(self, encoded_key: str, deadline: Deadline) -> None:
         """Wait for an actor's detached steps to confirm its erasure.
@@ -320,11 +319,11 @@ class Actors(Messages, Generic[T]):
         has_existed = False
         if has_host:  # otherwise the store would have to interrupt the slot's other actors
             self._ask_host(key, FORCE_DELETE, deadline.timeout_s(), FOR_ERASURE)
-        cursor: Fields | None = tuple(ErasureCursor(was_deleted=has_host))
+        cursor: Plain[ErasureCursor] | None = plain_row(ErasureCursor(was_deleted=has_host))
         while cursor is not None:
             change = change_of(self.name, Store.erase, encoded, cursor)
             answer = call_store(self._client, change, deadline.timeout_s())
-            erased, cursor = ErasureProgress._make(answer)
+            erased, cursor = parser_of(ErasureProgress)(answer)
             has_existed |= erased > 0
         return has_existed
 

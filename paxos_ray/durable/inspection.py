@@ -24,6 +24,7 @@ from paxos_ray.durable.previews.summaries import summary_of
 from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, ListedTimer
 from paxos_ray.machines.actors.schema.cron_rows import unpack_times
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.hidden_fields import hidden_fields_in
 from paxos_ray.machines.pickling.layouts import Layout
@@ -225,7 +226,7 @@ def inspection_of(
         actor = load_without_code(state, deployment, found["version"], found.get("collections"))
         attributes = _attributes_of(actor)
     timers = [
-        _timer_of(ListedTimer._make(fields), cron, found)
+        _timer_of(parser_of(ListedTimer)(fields), cron, found)
         for fields, cron in zip_longest(found["timers"], found.get("crons", ()))
     ]
     messages = _messages_in(found, deployment)
@@ -274,7 +275,7 @@ def _timer_of(timer: ListedTimer, cron: bytes | None, found: Inspection) -> Acto
 def _messages_in(found: Inspection, deployment: Layouts) -> list[WaitingMessage]:
     messages = []
     for fields, id in zip(found["messages"], found["ids"], strict=True):
-        method, attempts, payload = ListedMessage._make(fields)
+        method, attempts, payload = parser_of(ListedMessage)(fields)
         args, kwargs = load_without_code(payload, deployment)
         messages.append(WaitingMessage(method, args, kwargs, attempts, id))
     return messages

@@ -32,6 +32,7 @@ from paxos_ray.machines.actors.schema.idle_rows import MAX_KEEP_MS
 from paxos_ray.machines.actors.schema.keys import SLOTS, ActorKey, decode_key
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.retention_rows import DEFAULT_KEEP_S
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED, PAUSED, RunRecord, VersionUse
 from paxos_ray.machines.actors.schema.step_rows import (
     AttemptName,
@@ -213,7 +214,7 @@ def status_of(
             for setting, each in retention_in(summary).items()
         },
         versions={
-            version: VersionUse._make(use)._asdict()
+            version: parser_of(VersionUse)(use)._asdict()
             for version, use in summary.get("versions", {}).items()
         },
     )
@@ -224,12 +225,12 @@ def limits_in(summary: Summary) -> dict[str, LimitStatus]:
     of_runs = {"max_runs": summary["max_runs"]} if "max_runs" in summary else {}
     found = {}
     for name, fields in (of_runs | summary.get("limits", {})).items():
-        use = LimitUse._make(fields)
+        use = parser_of(LimitUse)(fields)
         last_minute = use.last_minute if use.per_minute else None
         bounds = use.at_once or None, use.per_minute or None
         found[name] = LimitStatus(*bounds, use.running, last_minute, use.waiting)
-    for stored_name, fields in summary.get("limit_details", {}).items():
-        details = LimitDetails._make(fields)
+    for stored_name, row in summary.get("limit_details", {}).items():
+        details = parser_of(LimitDetails)(row)
         limit: Any = limit_in(details.bounds)
         name = "max_runs" if stored_name == MAX_RUNS else stored_name
         found[name] = replace(
@@ -341,7 +342,7 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
 
 
 def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
-    for run in map(RunRecord._make, summary.get("stuck", ())):
+    for run in map(parser_of(RunRecord), summary.get("stuck", ())):
         if run.state == PAUSED:
             state = "is paused"
             remedy = "deploy compatible code, "
@@ -360,7 +361,8 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
             remedy = "use `runs retry` or `runs delete`"
             uses = summary.get("versions", {})
             if any(
-                VersionUse._make(uses[each]).failed for each in uses.keys() - {summary["version"]}
+                parser_of(VersionUse)(uses[each]).failed
+                for each in uses.keys() - {summary["version"]}
             ):
                 remedy += ". Without --keep-version, a retry moves pinned runs to the current code"
         key = decode_key(run.key)
@@ -379,7 +381,7 @@ def _run_alarms(island: str, name: str, summary: Summary) -> Iterator[Alarm]:
 
 def describe_latest_failure(name: str, summary: Summary) -> str:
     """Describe the newest failed run in the group `name` and its error, or return ""."""
-    for run in map(RunRecord._make, summary.get("stuck", ())):
+    for run in map(parser_of(RunRecord), summary.get("stuck", ())):
         if run.state == FAILED:
             return f"{run.id!r} of {name}[{decode_key(run.key)!r}].{run.method}: {_cause_of(run)}"
     return ""
@@ -393,7 +395,7 @@ def _cause_of(run: RunRecord) -> str:
 def _blockage_alarms(island: str, whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
     if "blockage" not in summary:
         return
-    blockage = Blockage._make(summary["blockage"])
+    blockage = parser_of(Blockage)(summary["blockage"])
     if time.time() - blockage.since_ms / 1000 < STALL_S:
         return
     families = [
@@ -424,8 +426,8 @@ def _step_alarms(whose: str, name: str, summary: Summary) -> Iterator[Alarm]:
     if without_node is None:
         return
     count, plain_name, fields = without_node
-    attempt = AttemptName._make(plain_name)
-    record = AttemptRecord._make(fields)
+    attempt = parser_of(AttemptName)(plain_name)
+    record = parser_of(AttemptRecord)(fields)
     oldest = f"It is the oldest of {count:,} steps without a node. " if count > 1 else ""
     line = (
         f"step {name_in(record.step)} of run {attempt.id!r} of {name}[{decode_key(attempt.key)!r}] "
@@ -442,7 +444,7 @@ def _death_alarms(island: str, whose: str, name: str, summary: Summary) -> Itera
         return
     count, encoded_key, id, fields = dying
     key = decode_key(encoded_key)
-    deaths = StepDeaths._make(fields)
+    deaths = parser_of(StepDeaths)(fields)
     others = f"It is one of {count:,} steps that keep dying. " if count > 1 else ""
     line = (
         f"step {name_in(deaths.step)} of run {id!r} of {name}[{key!r}] has lost {deaths.losses} "

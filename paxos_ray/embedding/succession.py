@@ -27,7 +27,7 @@ from paxos_ray.machines import (
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
 from paxos_ray.machines.actors.schema.keys import SLOTS
-from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, plain
+from paxos_ray.machines.actors.schema.rows import FAILED, AttemptRow, parser_of, plain, plain_row
 from paxos_ray.machines.actors.schema.run_rows import NOTE, RunPage, RunRow
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptRecord
 from paxos_ray.machines.actors.store import ActorStore
@@ -109,7 +109,7 @@ def _ending_detached_steps(name: str, store: ActorStore, is_orderly: bool) -> It
     If this were left to the next host, the downtime would count toward their `timeout_s`.
     """
     for attempt, fields in store.attempts([]):
-        record = AttemptRecord._make(fields)
+        record = parser_of(AttemptRecord)(fields)
         if record.state == CLAIMED:
             if is_orderly:
                 yield change_of(name, Store.note_drain, attempt, record.claimant)
@@ -132,7 +132,12 @@ def _excusing_work(name: str, store: ActorStore) -> Iterator[Operation]:
         attempts = [AttemptRow(commit.slot, number, FAILED) for number in started]
         if rows or attempts:
             yield change_of(
-                name, Store.commit_turns, host, [tuple(commit)], handled=plain(attempts), runs=rows
+                name,
+                Store.commit_turns,
+                host,
+                [plain_row(commit)],
+                handled=plain(attempts),
+                runs=rows,
             )
 
 

@@ -20,6 +20,7 @@ from paxos_ray.machines.actors.calls import (
     level_of,
     query_of,
 )
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.operations import (
     REGISTRY,
     Operation,
@@ -94,7 +95,7 @@ class Messages:
         )
         rows = self._read(query, timeout_s)
         dead = []
-        for id, target, method, attempts, error, content in map(ListedLetter._make, rows):
+        for id, target, method, attempts, error, content in map(parser_of(ListedLetter), rows):
             target, args, kwargs = self._describe(target, content)
             method = unqualified(method)
             dead.append(DeadMessage(id, target, method, args, kwargs, attempts, error))

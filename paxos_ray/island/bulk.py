@@ -27,6 +27,7 @@ from paxos_ray.machines.actors import calls
 from paxos_ray.machines.actors.calls import Store, change_of, wire_name
 from paxos_ray.machines.actors.schema.dependency_rows import PARENT_FIRST, RETAINED, RunDependencies
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import Plain, fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
     ENDED,
     FAILED,
@@ -163,10 +164,10 @@ class Bulk:
         before = maxsize
         with display("Searching", None) as show:
             while before:
-                found = Found._make(
+                found = parser_of(Found)(
                     finish(ask(Store.find_runs, wanted.plain(), before, PAGE_ENTRIES, False))
                 )
-                runs = map(RunRecord._make, RunsWithOutput(*found.runs).records)
+                runs = map(parser_of(RunRecord), RunsWithOutput(*fields_of(found.runs)).records)
                 listed += (
                     Listed(run.key, run.id, run.number, run.state, stage_of(run)) for run in runs
                 )
@@ -276,11 +277,14 @@ class Bulk:
     def _dependencies_of(self, runs: Sequence[Listed]) -> dict[int, RunDependencies]:
         """Return each run's dependencies, keyed by run number."""
         ask = Blocking(self._client).reader(self._actors.name, self._timeout_s)
-        found: list[Fields] = []
+        found: list[Plain[RunDependencies]] = []
         for start in range(0, len(runs), _PAGE_RUNS):
             names = [(run.key, run.id) for run in runs[start : start + _PAGE_RUNS]]
             found += finish(ask(Store.run_dependencies, names))
-        return {run.number: RunDependencies(*each) for run, each in zip(runs, found, strict=True)}
+        return {
+            run.number: RunDependencies(*fields_of(each))
+            for run, each in zip(runs, found, strict=True)
+        }
 
     def apply(
         self, change: Change, runs: Sequence[Listed], task: str, postpones: str = ""

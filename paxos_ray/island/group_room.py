@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
+from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, QUEUED, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.errors import TooManyMessages, UnknownRun
@@ -119,8 +120,8 @@ async def _count(ask: AsyncStoreReader, wanted: RunFilter, most: int) -> int:
     count = 0
     before = maxsize
     while before and count < most:
-        found = Found._make(await ask(Store.find_runs, wanted.plain(), before, most, False))
-        count += len(RunsWithOutput(*found.runs).records)
+        found = parser_of(Found)(await ask(Store.find_runs, wanted.plain(), before, most, False))
+        count += len(RunsWithOutput(*fields_of(found.runs)).records)
         before = found.before
     return count
 

@@ -13,6 +13,7 @@ from paxos_ray.durable.runtime.step_processes import Ask, Unclaimed
 from paxos_ray.durable.workflows.attempts.step_orders import describe_needs
 from paxos_ray.hosting.step_actor import RayStepProcesses
 from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.step_rows import IN_USE, MISSING
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import ActorRecord, Demand, actor_record, waiting_demands
@@ -66,7 +67,7 @@ class ShortageWatch:
                     blocked[group] = resources
                     resources += ", for which the island's own processes leave no room"
             if shortage != record.shortage or (shortage and resources != record.resources):
-                arguments = tuple(name), shortage, resources
+                arguments = plain_row(name), shortage, resources
                 await self._ask(change_of(group, Store.note_shortage, *arguments))
         self.blocked = blocked
 

@@ -32,10 +32,10 @@ from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.schema.family_rows import Parent
+from paxos_ray.machines.actors.schema.rows import Plain
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.operations import Operation
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class CallingContext(HandleContext):
@@ -129,7 +129,7 @@ class CallingContext(HandleContext):
 class FailedRuns(Protocol):
     """The failed runs that a step attempt has waited for. See `FailedChildren`."""
 
-    parent: Fields
+    parent: Plain[Parent]
     """The attempt's run, as a plain `Parent`."""
 
     def note_kinship(self, run: RunName, is_child: bool, /) -> None:

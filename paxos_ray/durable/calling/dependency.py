@@ -25,6 +25,7 @@ from paxos_ray.durable.calling.context_base import CallingStep, FailedRuns, call
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.machines.actors.calls import Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage, Parent
+from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 
@@ -121,7 +122,7 @@ class Dependency:
         caller = None if self._step is None else self._step._parent_on(self._island)
         caller = caller or self._owner or await self._parent_with_task(send)
         if caller is not None:
-            await send(change_of(group, Store.take_error, key, id, tuple(caller)))
+            await send(change_of(group, Store.take_error, key, id, plain_row(caller)))
 
     def note_error(self, response: Response[Any]) -> None:
         """Record that the step receives the run's failure as the error of `response`."""
@@ -141,11 +142,11 @@ class Dependency:
         if self._task is None:
             return None
         group, key, id = self.run
-        family = FamilyPage._make(await send(query_of(group, Store.family, key, id, 1)))
+        family = parser_of(FamilyPage)(await send(query_of(group, Store.family, key, id, 1)))
         if family.parent is None:
             return None
         parent_group, fields = family.parent
-        parent = RunRecord._make(fields)
+        parent = parser_of(RunRecord)(fields)
         if (parent_group, parent.key) != self._task.actor:
             return None
         return Parent(parent_group, parent.key, parent.id, is_cleanup=False)

@@ -289,7 +289,7 @@ class HostCalls:
         stream.sent = stream.last
         stream.last_host = id
         stream.last_sent = stream.sent
-        rows: list[tuple[Any, ...]] = []
+        rows: list[Any] = []
         numbers: Iterable[int] = range(first, stream.last + 1)
         # Each answered call needs an entry to fill its gap in the sequence. There can be millions
         # behind a long-waiting call, so a receipt replaces them if the host may support receipts.

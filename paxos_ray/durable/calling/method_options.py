@@ -13,9 +13,13 @@ from typing import Any, Final, Literal, NamedTuple, Self, get_args
 
 from paxos_ray.durable.calling.shares import Owner
 from paxos_ray.handles.call_options import CallOptions
-from paxos_ray.machines.actors.schema.attribute_rows import NOT_GIVEN, checked_attributes
+from paxos_ray.machines.actors.schema.attribute_rows import (
+    NOT_GIVEN,
+    GivenAttributes,
+    checked_attributes,
+)
+from paxos_ray.machines.actors.schema.rows import Plain, fields_of
 from paxos_ray.machines.values.checks import flag, text
-from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import InvalidArgument
 
 MAX_ID_LENGTH: Final = 256
@@ -46,7 +50,7 @@ class GivenOptions(NamedTuple):
 
     run_id: str | None = None
     in_parents_place: bool = False
-    attributes: Fields | None = None
+    attributes: Plain[GivenAttributes] | None = None
     """The tenant, the priority and the tags, as plain `GivenAttributes`."""
     compare_by: str | None = None
     create: bool | None = None
@@ -85,7 +89,9 @@ class GivenOptions(NamedTuple):
             options.get("tenant"), options.get("priority"), options.get("tags")
         )
         if given != NOT_GIVEN:
-            changed["attributes"] = given.over(self.attributes or NOT_GIVEN)
+            changed["attributes"] = given.over(
+                fields_of(self.attributes) if self.attributes else NOT_GIVEN
+            )
         return self._replace(**changed) if changed else self
 
     def check_not_for_start(self) -> None:

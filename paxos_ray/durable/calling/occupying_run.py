@@ -10,6 +10,7 @@ from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, RunRecord
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.wire.errors import PaxosError
@@ -35,9 +36,9 @@ async def describe_occupying_run(waiter: Waiter, actor: ActorName, timeout_s: fl
         found = await waiter.result(response, MAX_LOOKUP_S)
     except PaxosError:
         return ""
-    records, *_ = Found._make(found).runs
+    records, *_ = fields_of(parser_of(Found)(found).runs)
     if not records:
         return ""
-    run = RunRecord._make(records[0])
+    run = parser_of(RunRecord)(records[0])
     method = f"{actor.group}[{decode_key(run.key)!r}].{run.method}"
     return f". Its actor is busy with the run {run.id!r} of {method}. {describe_wait(run)}"

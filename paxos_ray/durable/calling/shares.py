@@ -28,6 +28,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.parked_calls import MAX_PARKED_LIMITS
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import ENDED, STATES, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.retry import Backoff, Deadline
@@ -140,8 +141,8 @@ class Shares:
         wanted = RunFilter(states=_OPEN, key=key).plain()
         before = maxsize
         while before:
-            found = Found._make(await ask(Store.find_runs, wanted, before, 1, False))
-            if RunsWithOutput(*found.runs).records:
+            found = parser_of(Found)(await ask(Store.find_runs, wanted, before, 1, False))
+            if RunsWithOutput(*fields_of(found.runs)).records:
                 return True
             before = found.before
         return False

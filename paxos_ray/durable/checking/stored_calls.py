@@ -14,6 +14,7 @@ from paxos_ray.durable.workflows.client.request_names import user_name
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.answers import MailPage, TimerCall
 from paxos_ray.machines.actors.schema.keys import SLOTS
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS, SIGNAL_RUN
 
 
@@ -58,7 +59,7 @@ def _timers(ask: StoreReader) -> Iterator[StoredCall]:
     for is_wall_time in (False, True):
         start = "", 0
         while page := ask(Store.timer_calls, is_wall_time, *start):
-            for timer in map(TimerCall._make, page):
+            for timer in map(parser_of(TimerCall), page):
                 yield StoredCall(timer.key, timer.method, timer.payload, timer.name)
                 start = timer.key, timer.id + 1
 

@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.actors.schema.answers import LoadedActor, Owner
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import ENDED, UNKNOWN_RUN, RunPage
 from paxos_ray.machines.errors import UnknownRun
 
@@ -93,7 +94,7 @@ class StoredRuns:
 
     def items_of(self, key: str, request: PageRequest) -> ItemsPage:
         """Read a page from one of an actor's collections."""
-        return ItemsPage.parse(self._ask(Store.items, key, tuple(request)))
+        return ItemsPage.parse(self._ask(Store.items, key, plain_row(request)))
 
     def items(self, run: StoredRun, request: PageRequest) -> ItemsPage:
         """Read a page from a collection that belongs to a run's actor."""

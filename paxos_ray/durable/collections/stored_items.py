@@ -11,6 +11,7 @@ from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema import item_rows
 from paxos_ray.machines.actors.schema.item_rows import END, FIRST_ITEM, ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import ActorKey, decode_key, encode_key
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.values.checks import integer
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -37,14 +38,14 @@ def read_items(
     @cache
     def code_of(code_key: str) -> bytes:
         request = PageRequest(collection.number, code_key, item_rows.after(code_key), False, 1)
-        page = ItemsPage.parse(ask(Store.items, actor, tuple(request)))
+        page = ItemsPage.parse(ask(Store.items, actor, plain_row(request)))
         return b"".join(item.packed for item in page.items)
 
     start, end = _bounds(collection, after, reverse)
     found: dict[Any, Any] = {}
     while start < end and len(found) < limit:
         request = PageRequest(collection.number, start, end, reverse, limit * _GUESSED_ITEM_BYTES)
-        page = ItemsPage.parse(ask(Store.items, actor, tuple(request)))
+        page = ItemsPage.parse(ask(Store.items, actor, plain_row(request)))
         rows = sorted(zip(page.keys, page.items, strict=True), reverse=reverse)
         for encoded, item in rows[: limit - len(found)]:
             place: Any = decode_key(encoded)

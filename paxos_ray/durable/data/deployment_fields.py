@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from io import BytesIO
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
-from paxos_ray.machines.actors.schema.rows import named
+from paxos_ray.machines.actors.schema.rows import Plain, named
 from paxos_ray.machines.classes.call_digest import Parameters
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout
@@ -23,7 +23,7 @@ _Migrations = TypedDict(
     {
         "migration digests": list[str],  # active migrations only, for the store's summary
         # These two are present once a migration has been withdrawn (since 0.8).
-        "withdrawn migrations": NotRequired[list[Fields]],  # `Withdrawn` tuples
+        "withdrawn migrations": NotRequired[list["Plain[Withdrawn]"]],
         "migration order": NotRequired[list[str]],  # all digests, including withdrawn ones
     },
 )
@@ -132,7 +132,7 @@ class Settings(TypedDict):
 class Layouts(_Named):
     """The information needed to read a state without its code. See `layouts_of`."""
 
-    layouts: list[Fields]
+    layouts: list[Plain[LayoutChange]]
 
 
 class Deployment(Code, Settings, Layouts, _Versions, _Migrations):
@@ -146,8 +146,8 @@ class Deployment(Code, Settings, Layouts, _Versions, _Migrations):
     """Every name that the classes' modules have had in any program."""
     former_packages: NotRequired[list[str]]
     """The top-level packages and modules that were ever removed from the application's files."""
-    migrations: list[Fields]  # `Migration` tuples
-    withdrawn: list[Fields]  # `Withdrawal` tuples
+    migrations: list[Plain[Migration]]
+    withdrawn: list[Plain[Withdrawal]]
     environment: NotRequired[Fields | None]  # see `environment_of`
     required_variables: NotRequired[dict[str, list[str]]]  # see `required_variables_of`
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Protocol, Self
 
 from paxos_ray.machines.actors.schema.family_rows import Parent
-from paxos_ray.machines.actors.schema.rows import named, plain
+from paxos_ray.machines.actors.schema.rows import Plain, named, plain
 from paxos_ray.machines.errors import MachineError, OperationFailed, describe
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replies import ERROR, RESULT, Reply, Status
@@ -92,7 +92,7 @@ def _plain_calls(calls: list[WireCall]) -> list[Fields]:
     ]
 
 
-def _named_calls(rows: list[Fields]) -> list[WireCall]:
+def _named_calls(rows: list[Plain[WireCall]]) -> list[WireCall]:
     calls = named(WireCall, rows)
     for index, call in enumerate(calls):
         if call.keyed is not None or call.origin is not None:

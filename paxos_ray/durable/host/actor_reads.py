@@ -28,7 +28,7 @@ from paxos_ray.machines.actors.schema.answers import (
 )
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE
-from paxos_ray.machines.actors.schema.rows import checksum_of
+from paxos_ray.machines.actors.schema.rows import checksum_of, fields_of
 from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
@@ -84,7 +84,9 @@ class ActorReads:
         # use it immediately, it may become stale, so the turn reads again later.
         read_ahead = self._runs.starts.read_ahead
         read_ahead[turn] = loaded
-        self._on_state(turn.actor, None if loaded.actor is None else LoadedActor(*loaded.actor))
+        self._on_state(
+            turn.actor, None if loaded.actor is None else LoadedActor(*fields_of(loaded.actor))
+        )
         read_ahead.pop(turn, None)
 
     def _on_state(self, actor: Actor, stored: LoadedActor | None) -> None:

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from sys import maxsize
-from typing import Final
+from typing import Any, Final
 
 from paxos_ray.durable.data.protocol import (
     CONFIRM_BYTES,
@@ -245,7 +245,7 @@ class Callers:
         if respond is None:
             return
         caller.respond = None
-        replies = []
+        replies: list[Any] = []
         size = 0
         for (index, number), reply in caller.replies.items():
             replies.append((index, number, reply))

@@ -21,6 +21,7 @@ from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.answers import ListedTimer
 from paxos_ray.machines.actors.schema.cron_rows import MAX_SKIPPED, Question
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
@@ -106,7 +107,7 @@ class SchedulePlanner:
         except PaxosError:
             return
         for fields, packed in zip(found["timers"], found["crons"], strict=True):
-            name = ListedTimer._make(fields).name
+            name = parser_of(ListedTimer)(fields).name
             if packed is None or name not in timers:
                 continue
             for order in added:

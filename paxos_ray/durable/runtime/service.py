@@ -62,7 +62,7 @@ from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import new_actors_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import named
+from paxos_ray.machines.actors.schema.rows import Plain, named
 from paxos_ray.machines.actors.schema.step_rows import AttemptName
 from paxos_ray.machines.classes.decorators import is_concurrent, is_live, is_query
 from paxos_ray.machines.errors import NoContext, TurnCancelled
@@ -276,7 +276,7 @@ class HostService:
             waits = waits._replace(targets=await all_targets(self._client, self._name, attempts))
         return waits.plain()
 
-    def note_waits(self, name: Fields, targets: list[Fields]) -> bool:
+    def note_waits(self, name: Fields, targets: list[Plain[ActorName]]) -> bool:
         """Record a report from the process with this `AttemptName`. See `process_waits`."""
         for attempt in self._attempts_of(AttemptName._make(name).key):
             if name_of(attempt) == name:

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.step_rows import ASKED, AttemptName, AttemptRecord
 from paxos_ray.released_names import keep_names
 
@@ -119,10 +120,10 @@ class ProcessSweeper:
         unclaimed = []
         for group in with_records:
             for name, fields in await self._ask(query_of(group, Store.attempts, [])):
-                record = AttemptRecord._make(fields)
-                process = AttemptName._make(name).process
+                record = parser_of(AttemptRecord)(fields)
+                process = parser_of(AttemptName)(name).process
                 if record.state == ASKED:
-                    unclaimed.append(Unclaimed(group, AttemptName._make(name), record))
+                    unclaimed.append(Unclaimed(group, parser_of(AttemptName)(name), record))
                 if 0 < record.stop_ms <= now_ms:
                     unwanted[process] = None  # it may be newer than the listing
                     overdue.append(change_of(group, Store.forget_attempt, name))

@@ -14,6 +14,7 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.answers import TimerCall
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.classes.call_digest import equality_digest
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.level import Feature
@@ -45,7 +46,7 @@ class ScheduleReader:
             query = query_of(self._group, Store.timer_calls, True, key, first_id)
         with outside_workflow():
             page = with_patience(partial(call_store, self._client, query, TIMEOUT_S))
-        return [timer for timer in map(TimerCall._make, page) if timer.key == key]
+        return [timer for timer in map(parser_of(TimerCall), page) if timer.key == key]
 
     def digest_arguments(self, payload: bytes) -> bytes:
         """See `StoredSchedules`."""

@@ -21,6 +21,7 @@ from paxos_ray.durable.source.pieces import (
 )
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import QueryMethod, Store, query_of
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.source_rows import Piece, UploadedPiece, children_of
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.operations import REGISTRY
@@ -97,7 +98,7 @@ def _read(client: Client, name: str, digests: Iterable[str], is_patient: bool) -
     while pending:
         rows = with_patience(lambda: _ask(client, name, Store.pieces, pending), is_patient)
         for digest, row in zip(pending, rows, strict=False):
-            pieces[digest] = _verified(name, digest, Piece._make(row))
+            pieces[digest] = _verified(name, digest, parser_of(Piece)(row))
         del pending[: len(rows)]
     return pieces
 

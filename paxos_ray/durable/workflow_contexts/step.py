@@ -44,8 +44,9 @@ from paxos_ray.durable.workflows.journal import (
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import MAX_RUN_BYTES
-from paxos_ray.machines.actors.schema.step_rows import AttemptView, with_digest
+from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptView, with_digest
 from paxos_ray.machines.errors import (
     DoNotRetry,
     TooLarge,
@@ -391,7 +392,8 @@ class StepContext(StepCalls):
         # The checkpoint may be missing because the step was stopped. Then it must not start over.
         if not packed:
             if attempt.is_detached:  # its process only polls for a stop periodically
-                view = AttemptView.parse(ask(Store.attempt, (*step, attempt.number)))
+                name = AttemptName(*step, attempt.number)
+                view = AttemptView.parse(ask(Store.attempt, plain_row(name)))
                 if view is None or view.record.stop_ms:
                     attempt.has_noticed = True
             self._check_wanted()

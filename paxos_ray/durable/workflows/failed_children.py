@@ -23,6 +23,7 @@ from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Change, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.wire.errors import PaxosError
@@ -52,7 +53,7 @@ class FailedChildren:
     """
 
     def __init__(self, parent: Parent, count_calls: Callable[[], int]) -> None:
-        self.parent = tuple(parent)
+        self.parent = plain_row(parent)
         self._count_calls = count_calls
         self._failures: list[_Failure] = []
         self._refusals: list[_Refusal] = []
@@ -167,6 +168,6 @@ async def _would_run_a_step(client: Client, run: RunName) -> bool:
     """Return whether retrying a failed run would do more than replay it."""
     ask = AsyncStoreReader(run.group, partial(ask_island, client))
     entries: list[Entry] = []
-    record = RunRecord._make(await ask(Store.run, run.key, run.id, False))
+    record = parser_of(RunRecord)(await ask(Store.run, run.key, run.id, False))
     await read_entries(ask, record, entries.append)
     return not entries or await in_thread(lambda: History(map(Entry.pack, entries)).ends_with_error)

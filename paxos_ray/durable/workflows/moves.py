@@ -13,7 +13,15 @@ from paxos_ray.durable.calling.waiters import Blocking, finish
 from paxos_ray.durable.workflows.reports import RunStatus, status_of
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.keys import encode_key
-from paxos_ray.machines.actors.schema.run_rows import BEGUN, FAILED, FINAL, QUEUED, RunVersion
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, unchecked
+from paxos_ray.machines.actors.schema.run_rows import (
+    BEGUN,
+    FAILED,
+    FINAL,
+    QUEUED,
+    RunRecord,
+    RunVersion,
+)
 from paxos_ray.retry import Deadline
 
 MAX_MOVING: Final = 1_000
@@ -75,14 +83,14 @@ def move(
 
 
 def _is_undecided(
-    result: RunMove, before: RunStatus, record: tuple[object, ...], version: tuple[object, ...]
+    result: RunMove, before: RunStatus, record: Plain[RunRecord], version: Plain[RunVersion]
 ) -> bool:
     """Add a run to the result, or return True if its host has not tried it yet."""
-    attributes = before.tenant, before.priority, before.tags.items()
+    attributes = unchecked((before.tenant, before.priority, before.tags.items()))
     run = status_of(record, before.latest_output, version, attributes)
     if run.version not in (before.version, None):
         result.moved += 1
-    elif run.state in BEGUN and RunVersion._make(version).is_moving:
+    elif run.state in BEGUN and parser_of(RunVersion)(version).is_moving:
         return True
     elif run.state in BEGUN:
         result.left.append(replace(run, misfit=run.misfit or "it was pinned meanwhile"))

@@ -48,6 +48,7 @@ from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.holders import tag_of, with_holder
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import QUEUED
 from paxos_ray.machines.classes.call_digest import call_digest
 from paxos_ray.machines.classes.running_method import (
@@ -202,7 +203,7 @@ class RunStarter(NamedTuple):
             b"" if self.options.run_id is None else digest,
             is_committed,
             holder=holder,
-            parent=None if parent is None else tuple(parent),
+            parent=None if parent is None else plain_row(parent),
             in_parents_place=self.options.in_parents_place,
             attributes=self.options.attributes,
             large_value=None if loan is None else (loan.content.id, loan.content.reference),

@@ -13,6 +13,7 @@ from paxos_ray.machines.actors.schema.erasure_rows import (
     aliased_key,
     key_prefixes,
 )
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.starts import is_start, unwrapped
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
@@ -35,11 +36,11 @@ def erase_outside(
         group, is_for_actor, cursor.waiting_outside, SEARCHED_PER_ENTRY
     )
     if last is not None:
-        return ErasureProgress(erased, tuple(cursor._replace(waiting_outside=last)))
+        return ErasureProgress(erased, plain_row(cursor._replace(waiting_outside=last)))
     count, last = messages.drop_dead_if(is_for_actor, cursor.dead_outside, SEARCHED_PER_ENTRY)
     erased += count
     if last is not None:
-        return ErasureProgress(erased, tuple(cursor._replace(dead_outside=last)))
+        return ErasureProgress(erased, plain_row(cursor._replace(dead_outside=last)))
     following = (
         key
         for prefix in sorted(key_prefixes(actor))
@@ -49,7 +50,7 @@ def erase_outside(
     erased += sum(keys.erase(group, aliased_key(key) or key) for key in found)
     if len(found) < ERASED_PER_ENTRY:
         return ErasureProgress(erased, None)
-    return ErasureProgress(erased, tuple(cursor._replace(key=found[-1])))
+    return ErasureProgress(erased, plain_row(cursor._replace(key=found[-1])))
 
 
 def _is_for(group: str, actor: str, message: Operation) -> bool:

@@ -22,6 +22,7 @@ from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.item_rows import END, ItemsPage, PageRequest, StoredItem
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.simulation.world.monitor import Violation
 
 ITEMS: Final = "items"
@@ -146,7 +147,7 @@ def check_stored(ask: StoreReader, key: str, expected: Contents, is_at_rest: boo
         used = encode_key(first + length) if kind == "list" else END if length else ""
         end = END if is_at_rest else used
         request = PageRequest(number, "", end, False, 1 << 20)
-        page = ItemsPage.parse(ask(Store.items, key, tuple(request)))
+        page = ItemsPage.parse(ask(Store.items, key, plain_row(request)))
         values = (pickle.loads(item.packed) for item in page.items)
         found = dict(zip(map(decode_key, page.keys), values, strict=True))
         wanted = expected.table if kind == "dict" else dict(enumerate(expected.items, first))

@@ -28,7 +28,7 @@ from paxos_ray.machines.actors.calls import ChangeMethod, Store, StoreReader, ch
 from paxos_ray.machines.actors.schema.answers import CommitResult, LoadedActor
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.limit_rows import Refusals
-from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail
+from paxos_ray.machines.actors.schema.rows import DEAD, Commit, DeadMail, parser_of
 from paxos_ray.machines.actors.schema.run_rows import RUNNING, WAITING, RunKey, RunRow, run_rows
 from paxos_ray.machines.context import Event
 from paxos_ray.machines.errors import InvalidClass, TooManyMessages
@@ -174,7 +174,7 @@ class ActorIsland:
 
     def dead_payloads(self, after: int = 0) -> dict[int, bytes]:
         """Return the arguments of the dead messages with IDs above `after`, by ID."""
-        letters = map(ListedLetter._make, self.ask(Store.dead, 1_000, after))
+        letters = map(parser_of(ListedLetter), self.ask(Store.dead, 1_000, after))
         return {letter.id: DeadMail._make(letter.content).payload for letter in letters}
 
     def restore(self) -> None:

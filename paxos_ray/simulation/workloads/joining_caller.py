@@ -11,9 +11,10 @@ from typing import Final, NamedTuple
 
 from paxos_ray.machines import encode_pass
 from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.schema.attribute_rows import GivenAttributes
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord, topic
 from paxos_ray.machines.operations import Operation, with_key
-from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.simulation.workloads.actor_ledger import GROUP
 from paxos_ray.simulation.workloads.workflow_ledger import WORKFLOW, WorkflowIsland
 from paxos_ray.simulation.world.monitor import Violation
@@ -38,7 +39,7 @@ def start_or_join(
     key: str,
     has_key: bool,
     ruled_out: Container[int] | None = None,
-    attributes: Fields | None = None,
+    attributes: GivenAttributes | None = None,
 ) -> Join:
     """Start or join a run, repeatably by either an idempotency key or its run ID.
 
@@ -58,7 +59,7 @@ def start_or_join(
         job.payload,
         digest=b"" if has_key else job.payload,
         is_committed=False,
-        attributes=attributes,
+        attributes=attributes and plain_row(attributes),
         joins=True,
         only_queued=ruled_out is not None,
     )

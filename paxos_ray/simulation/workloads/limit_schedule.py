@@ -10,6 +10,7 @@ from typing import Final
 
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.schema.limit_rows import Bounds, LimitDetails, LimitUse
+from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import PAUSED, RUNNING, WAITING
 from paxos_ray.machines.context import Event
 from paxos_ray.simulation.workloads.actor_ledger import keys_in_few_slots
@@ -85,7 +86,8 @@ class LimitSchedule(WorkflowSchedule):
         begun = sum(summary["runs"].get(state, 0) for state in (RUNNING, WAITING, PAUSED))
         if begun > self._max_runs:
             raise Violation(MAX_RUNS, f"max_runs is {self._max_runs}, but {begun} have begun")
-        self._ledger.counts["run waits for max_runs"] += LimitUse(*summary["max_runs"]).waiting > 0
+        use = LimitUse(*fields_of(summary["max_runs"]))
+        self._ledger.counts["run waits for max_runs"] += use.waiting > 0
         self._clock.after(_CHECK_INTERVAL_MS if begun else 5 * _CHECK_INTERVAL_MS, self._check_runs)
 
     def _publish(self, event: Event) -> None:
@@ -107,8 +109,8 @@ class LimitSchedule(WorkflowSchedule):
             return unfinished
         summary = self._island.ask(Store.summary)
         for name, fields in summary["limits"].items():
-            use = LimitUse._make(fields)
-            details = LimitDetails._make(summary["limit_details"][name])
+            use = parser_of(LimitUse)(fields)
+            details = parser_of(LimitDetails)(summary["limit_details"][name])
             if use.running or use.waiting or details.in_period:
                 return f"the limit {name} is not free: {use}"
         return None

@@ -13,6 +13,8 @@ from contextlib import suppress
 from typing import Final, cast
 
 from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.answers import hosts_in
+from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     FAILED,
@@ -97,7 +99,9 @@ class PinnedSchedule(WorkflowSchedule):
     def _versions(self) -> list[tuple[RunRecord, RunVersion]]:
         names = [(run.key, run.id) for run in self._island.runs()]
         found = filter(None, self._island.ask(Store.run_versions, names))
-        return [(RunRecord._make(run), RunVersion._make(version)) for run, version in found]
+        return [
+            (parser_of(RunRecord)(run), parser_of(RunVersion)(version)) for run, version in found
+        ]
 
     def _check_versions(self) -> None:
         """Check that the store keeps exactly the deployments that runs and hosts need."""
@@ -109,9 +113,9 @@ class PinnedSchedule(WorkflowSchedule):
         )
         uses = {each: VersionUse(needs[each, False], needs[each, True]) for each, _ in needs}
         summary = island.ask(Store.summary)
-        if summary.get("versions", {}) != uses:
+        if summary.get("versions", {}) != {each: plain_row(use) for each, use in uses.items()}:
             raise Violation(KEPT, f"the store counts {summary.get('versions')}, not {uses}")
-        needed = {*uses, summary["version"], *(version for _, version, *_ in summary["hosts"])}
+        needed = {*uses, summary["version"], *(host.version for host in hosts_in(summary))}
         kept = set()
         for version in range(1, max(needed) + 1):
             with suppress(UnknownObject):
@@ -129,7 +133,7 @@ class PinnedSchedule(WorkflowSchedule):
         """
         island = self._island
         ((_, fields),) = filter(None, island.ask(Store.run_versions, [(run.key, run.id)]))
-        row = RunVersion._make(fields)
+        row = parser_of(RunVersion)(fields)
         if run.state == PAUSED:
             if not row.is_pinned:
                 self._pin(run)

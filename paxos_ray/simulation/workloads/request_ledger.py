@@ -21,7 +21,7 @@ from paxos_ray.machines.actors.schema.request_rows import (
     reply_topic,
     request_id_for,
 )
-from paxos_ray.machines.actors.schema.rows import Commit
+from paxos_ray.machines.actors.schema.rows import Commit, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     ENDED,
     RUN_RESULT,
@@ -128,7 +128,7 @@ class RequestIsland(WorkflowIsland):
         row = OpenRequest(id, request.key, request.ttl_ms, digest=request.payload)
         signal = pickle.dumps((signal_name(REQUEST_NAME, id), request.payload), 5)
         run = request.run
-        change = change_of(GROUP, Store.ask_run, run.key, run.id, tuple(row), signal, None)
+        change = change_of(GROUP, Store.ask_run, run.key, run.id, plain_row(row), signal, None)
         reply: bytes = self.apply(with_key(change, request.key, request.ttl_ms, row.digest))
         return reply
 

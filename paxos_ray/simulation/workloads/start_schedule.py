@@ -15,6 +15,7 @@ from typing import Final
 from paxos_ray.durable.data.protocol import BATCH_BYTES, DELETE
 from paxos_ray.machines import encode_pass
 from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.attribute_rows import GivenAttributes
 from paxos_ray.machines.actors.schema.limit_rows import MAX_RUNS, Bounds, share_of
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, FOR_RUNS, QUEUED
 from paxos_ray.machines.errors import TooManyMessages
@@ -75,7 +76,9 @@ class StartSchedule(AdmissionSchedule):
         way = random.choice(("start", "start", random.choice(WAYS)))
         tenant = random.choice(TENANTS) if way == "start" else ""
         self._admission.lanes[key] = tenant, 0
-        caller.after(at_ms, caller.start, way, key, (tenant, 0, ()) if tenant else ())
+        caller.after(
+            at_ms, caller.start, way, key, GivenAttributes(tenant, 0, ()) if tenant else ()
+        )
         if random.random() < 0.2:  # at any point while the run is starting
             self._clock.at(at_ms + 3 * self._island.delay(), self._hold_runs)
         if self._has_joins:
@@ -84,7 +87,7 @@ class StartSchedule(AdmissionSchedule):
 
     def _join_queued(self, key: str) -> None:
         tenant, _ = self._admission.lanes[key]
-        attributes = (tenant, 0, ()) if tenant else None
+        attributes = GivenAttributes(tenant, 0, ()) if tenant else None
         has_key = self._random.random() < 0.5
         self._island.append(encode_pass())  # or the start's own entry could fire a timer
         ruled_out = self._started | self._runs_ahead_of_mail(key)

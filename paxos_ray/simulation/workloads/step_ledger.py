@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.machines.actors.calls import Store, StoreReader
+from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     CONTINUED,
@@ -99,7 +100,7 @@ class StepLedger:
 
     def add_row(self, row: RunRow, refused: list[str]) -> None:
         """Check a commit row. `refused` names the processes that limits rejected."""
-        orders = list(map(StepOrder._make, row.orders))
+        orders = list(map(parser_of(StepOrder), row.orders))
         for order in orders:
             if order.action == SAVE:
                 self._save((row.key, row.id, order.tag), order.payload)
@@ -131,7 +132,7 @@ class StepLedger:
                 continue
             key, id, _ = step
             # A retry that is canceled before it starts ends its run without a row from a host.
-            if RunRecord._make(self._ask(Store.run, key, id, False)).state == CANCELLED:
+            if parser_of(RunRecord)(self._ask(Store.run, key, id, False)).state == CANCELLED:
                 del self._needed[step]
             else:
                 raise Violation(CHECKPOINTS, f"the store has {stored}, not {self._latest[step]}")
@@ -217,4 +218,4 @@ class StepLedger:
         self._needed[step] = None
 
     def _view(self, name: AttemptName) -> AttemptView | None:
-        return AttemptView.parse(self._ask(Store.attempt, tuple(name)))
+        return AttemptView.parse(self._ask(Store.attempt, plain_row(name)))

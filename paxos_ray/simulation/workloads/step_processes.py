@@ -19,6 +19,7 @@ from paxos_ray.durable.runtime.step_processes import ProcessSweeper, StepJob
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt, Step
 from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptView
 from paxos_ray.simulation.workloads.actor_island import Process
 from paxos_ray.simulation.workloads.actor_ledger import GROUP, WALL_OFFSET_MS
@@ -111,7 +112,7 @@ class StepActor(Process):
         await sleep(self, island.delay())
         if island.ledger.happens("process waits for resources"):
             await sleep(self, island.random.choice((50, 300)))
-            if self._ray.has(self) and island.ask(Store.attempt, tuple(name)) is None:
+            if self._ray.has(self) and island.ask(Store.attempt, plain_row(name)) is None:
                 return  # the resources never arrive, so something has to kill this process
         self.has_resources = True
         answer = await ask(self, claim(GROUP, name, self.name, "node", 0))

@@ -37,6 +37,7 @@ from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import OUTPUT, RESULT, RETRY, Entry
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.calls import Store, change_of
+from paxos_ray.machines.actors.schema.rows import unchecked
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, FAILED, PAUSED
 from paxos_ray.machines.actors.schema.step_rows import AttemptRecord
 from paxos_ray.machines.errors import UnknownObject
@@ -386,7 +387,7 @@ class WorkflowCaller(CallerProcess):
                     job.payload,
                     digest=b"",
                     is_committed=False,
-                    attributes=attributes or None,
+                    attributes=unchecked(attributes) if attributes else None,
                 )
             case "send":
                 call.operation = job.operation(Store.post, 0)

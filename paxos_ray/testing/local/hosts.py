@@ -16,6 +16,7 @@ from paxos_ray.durable.runtime.steps.callee_waits import GONE, is_circular
 from paxos_ray.local.hosts import UNSETTLED_POLL_INTERVAL_S, LocalHosts
 from paxos_ray.machines.actors.calls import Query, Store, query_of
 from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import report_error
@@ -63,7 +64,7 @@ class WatchedHosts(LocalHosts):
             shared_loop().call_soon_threadsafe(service.kill)
         killed = set(services)
         self._wait(
-            lambda: killed.isdisjoint(h[0] for g in self._groups().values() for h in g["hosts"])
+            lambda: killed.isdisjoint(h.id for g in self._groups().values() for h in hosts_in(g))
         )
 
     def flush_failure_logs(self) -> None:
@@ -143,7 +144,7 @@ class WatchedHosts(LocalHosts):
             fields = self._read(query_of(group, Store.run, key, id, False))
         except GONE:
             return True
-        return RunRecord._make(fields).state in ENDED
+        return parser_of(RunRecord)(fields).state in ENDED
 
     def _has_hints_to_send(self) -> bool:
         """Return whether a step that is waiting for a thread may be about to get one."""

@@ -26,6 +26,7 @@ from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.answers import LoadedStart
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import QUEUED, UNKNOWN_RUN, RunPage
 
 
@@ -128,7 +129,7 @@ class RunStarts:
         """Add a message that names the run's parent to the outcome of a call that started a run."""
         if start.is_retry:
             return outcome
-        arguments = tuple(origin.parent), start.actor.key, start.run_id
+        arguments = plain_row(origin.parent), start.actor.key, start.run_id
         adoption = Outgoing(change_of(self._store.name, Store.adopt_run, *arguments), 0, ITEM_BYTES)
         return outcome._replace(messages=[*outcome.messages, adoption])
 

@@ -18,6 +18,7 @@ from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.limit_rows import PermitRow
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import NOTE, RunRow, RunVersion
 
 
@@ -49,7 +50,7 @@ def note_attempt(
 
 def note_misfit(store: StoreClient, actor: Actor, run: ActiveRun, why: str) -> None:
     """Tell the store why a run cannot move to its host's code."""
-    version = tuple(RunVersion(misfit=why))
+    version = plain_row(RunVersion(misfit=why))
     batch = store.batch(actor.slot)
     batch.runs.append(RunRow(actor.slot.index, actor.key, run.id, "", NOTE, version=version))
     actor.commit = batch.number  # a replay must read the version after this commit

@@ -35,6 +35,7 @@ from paxos_ray.machines.actors.schema.rows import (
     DEAD,
     FAILED,
     HANDLED,
+    OMITTED,
     UNREADABLE,
     AttemptRow,
     ResultRow,
@@ -42,6 +43,7 @@ from paxos_ray.machines.actors.schema.rows import (
     StateRow,
     TimerRow,
     checksum_of,
+    plain_row,
 )
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRow
 from paxos_ray.machines.standard.backlog import pause_ms
@@ -274,9 +276,9 @@ def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:
         tuple(effects.spent_keys),
         update.unread,
         tuple(update.children),
-        tuple(map(tuple, effects.orders)) if effects.orders else (),
-        () if update.version is None else tuple(update.version),
-        tuple(map(tuple, effects.replies)) if effects.replies else (),
+        tuple(map(plain_row, effects.orders)) if effects.orders else (),
+        OMITTED if update.version is None else plain_row(update.version),
+        tuple(map(plain_row, effects.replies)) if effects.replies else (),
     )
     batch.runs.append(row)
     items = row.entries + row.output

@@ -15,7 +15,7 @@ from paxos_ray.durable.workflows.journal import CHECKPOINT, OUTPUT, STARTED, Ent
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Change, Store, StoreCall, change_of, query_of
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
-from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.rows import Plain, plain, plain_row
 from paxos_ray.machines.actors.schema.step_rows import (
     CLAIMED,
     ERASED,
@@ -24,16 +24,15 @@ from paxos_ray.machines.actors.schema.step_rows import (
     Callee,
     digest_in,
 )
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 _CALLEES_PER_NOTE: Final = 200
 
 
 def claim(
     group: str, name: AttemptName, claimant: str, node: str, pid: int
-) -> Change[Fields | None]:
+) -> Change[Plain[AttemptView] | None]:
     """Return the operation that claims an attempt before its function is called."""
-    return change_of(group, Store.claim_attempt, tuple(name), claimant, node, pid)
+    return change_of(group, Store.claim_attempt, plain_row(name), claimant, node, pid)
 
 
 def is_claimed_by(claimant: str, view: AttemptView | None) -> bool:
@@ -53,7 +52,7 @@ class AttemptReports:
     ) -> None:
         self._group = group
         self._attempt = attempt
-        self._name = tuple(name_of(attempt))
+        self._name = plain_row(name_of(attempt))
         self._claimant = claimant
         self._interrupt = interrupt
         self._count = 0
@@ -94,7 +93,7 @@ class AttemptReports:
         callees = self._attempt.callees.copy().values()
         return self.notes_callees() and not self.noted_callees.issuperset(callees)
 
-    def next(self) -> StoreCall[Fields | None]:
+    def next(self) -> StoreCall[Plain[AttemptView] | None]:
         """Return the next report, or a query if there is nothing to report."""
         self._has_progress = False
         if self.must_confirm_erasure and not self.entries:  # entries may predate the erasure
@@ -130,7 +129,7 @@ class AttemptReports:
         arguments = self._name, self._claimant, self._count, output, checkpoint, outcome
         return change_of(self._group, Store.report_attempt, *arguments)
 
-    def answer(self, plain: Fields | None, now_ms: int) -> None:
+    def answer(self, plain: Plain[AttemptView] | None, now_ms: int) -> None:
         """Process the store's response."""
         attempt = self._attempt
         view = AttemptView.parse(plain)
@@ -160,7 +159,7 @@ class AttemptReports:
         elif has_checkpoint:
             attempt.note_saved()
 
-    def _next_note(self) -> Change[Fields | None] | None:
+    def _next_note(self) -> Change[Plain[AttemptView] | None] | None:
         """Return the operation that reports changed callees, if there are any.
 
         It is sent before the pending entries because the store accepts nothing after the outcome.

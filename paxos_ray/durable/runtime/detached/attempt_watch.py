@@ -15,6 +15,7 @@ from paxos_ray.durable.workflows.journal import CANCEL, FAILED_ATTEMPT, Entry
 from paxos_ray.durable.workflows.processes import EMBEDDED_NODE
 from paxos_ray.durable.workflows.steps import Attempt, error_entry
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
+from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.step_rows import (
     ASKED,
     CLAIMED,
@@ -108,7 +109,7 @@ class AttemptWatch:
             return self._lost(_NEVER_FOUND, losses=0) if not attempt.is_over else Entry(CANCEL)
         attempt.is_gone = True
         if attempt.is_over:
-            await self._ask(change_of(self._group, Store.forget_attempt, tuple(self._name)))
+            await self._ask(change_of(self._group, Store.forget_attempt, plain_row(self._name)))
         if view.record.state != FINISHED:
             attempt.has_noticed = True
             is_drained = view.record.shortage == DRAINED
@@ -131,7 +132,7 @@ class AttemptWatch:
         """
         query = query_of(self._group, Store.attempts, [self._name.key, self._name.id])
         for fields, _ in await self._ask(query):
-            other = AttemptName._make(fields)
+            other = parser_of(AttemptName)(fields)
             if other.tag == self._name.tag and other.number < self._name.number:
                 while not self._attempt.is_over and await self._read(other):
                     await self._wait_for_earlier(other)
@@ -180,7 +181,7 @@ class AttemptWatch:
                 why = self._end.encode(errors="replace")
                 await self._ask(
                     change_of(
-                        self._group, Store.give_up_attempt, tuple(self._name), record.state, why
+                        self._group, Store.give_up_attempt, plain_row(self._name), record.state, why
                     )
                 )
         return None
@@ -215,7 +216,7 @@ class AttemptWatch:
         """
         process: StepProcess = self._processes.named(name.process)
         if await process.wait():
-            await self._ask(change_of(self._group, Store.forget_attempt, tuple(name)))
+            await self._ask(change_of(self._group, Store.forget_attempt, plain_row(name)))
 
     def _lost(self, how: str, losses: int) -> Entry:
         step = self._attempt.step
@@ -231,5 +232,5 @@ class AttemptWatch:
         return error_entry(step, error)
 
     async def _read(self, name: AttemptName) -> AttemptView | None:
-        query = query_of(self._group, Store.attempt, tuple(name))
+        query = query_of(self._group, Store.attempt, plain_row(name))
         return AttemptView.parse(await self._ask(query))

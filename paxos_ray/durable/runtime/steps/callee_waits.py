@@ -28,9 +28,9 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of
 from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
 from paxos_ray.machines.errors import ActorErased, UnknownObject, UnknownRun, WrongRunState
-from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import PaxosError
 
@@ -73,14 +73,14 @@ async def _stored_callees(
     client: Client, group: str, attempt: Attempt
 ) -> AsyncIterator[tuple[StepCallee, bool]]:
     """Yield the `ActorSteps.callees` of an attempt's run."""
-    after: list[Fields] = []
+    after: list[Plain[StepCallee]] = []
     while True:
         query = query_of(group, Store.step_callees, attempt.actor.key, attempt.run_id, after)
         page = await ask_island(client, query)
         if not page:
             return
         for fields, is_given_up in page:
-            yield StepCallee._make(fields), is_given_up
+            yield parser_of(StepCallee)(fields), is_given_up
             after = [fields]
 
 

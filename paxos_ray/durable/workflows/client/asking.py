@@ -49,6 +49,7 @@ from paxos_ray.machines.actors.schema.request_rows import (
     reply_topic,
     request_id_for,
 )
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import WAITING, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import value_of
@@ -57,7 +58,6 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replies import RAISED
 from paxos_ray.machines.values.checks import Duration, text
-from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.wire.errors import Overloaded, TimedOut
 from paxos_ray.wire.large_values import Content
@@ -74,7 +74,7 @@ class StepWait(NamedTuple):
     """A step's wait for a reply, which `query` reads and `topic` announces."""
 
     step: CallingStep
-    query: Query[bytes | Fields]
+    query: Query[bytes | Plain[RunRecord]]
     topic: str
 
 
@@ -215,7 +215,7 @@ class Asking:
             Store.ask_run,
             actor,
             id,
-            tuple(request),
+            plain_row(request),
             pickle.dumps((signal_name(self._name, request.id), packed), 5),
             large_value=None if content is None else (content.id, content.reference),
         )
@@ -243,7 +243,7 @@ class Asking:
             reply.cancel()
         return await self._read_after_timeout(query)
 
-    async def _read_after_timeout(self, query: Query[bytes | Fields]) -> bytes:
+    async def _read_after_timeout(self, query: Query[bytes | Plain[RunRecord]]) -> bytes:
         """Return the reply if it is now committed, or raise `TimedOut` with the reason."""
         try:
             found = await self._waiter.ask(query, ANSWER_S)
@@ -252,7 +252,7 @@ class Asking:
         else:
             if isinstance(found, bytes):
                 return found
-            run = RunRecord._make(found)
+            run = parser_of(RunRecord)(found)
             reason = describe_wait(run)
             if run.state == WAITING and describe_signal(queue_name(self._name)) in run.note:
                 reason += ", so it may have read this one without calling reply or fail"

@@ -20,6 +20,7 @@ from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.holders import tag_of
 from paxos_ray.machines.actors.schema.keys import decode_key, encode_key
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 
@@ -87,7 +88,7 @@ async def find_kept(waiter: Waiter, name: RunName, from_step: str) -> KeptWork:
 
 async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:
     ask = waiter.reader(name.group)
-    record = RunRecord._make(await ask(Store.run, name.key, name.id, False))
+    record = parser_of(RunRecord)(await ask(Store.run, name.key, name.id, False))
     entries: list[Entry] = []
     if record.state == FAILED:
         await read_entries(ask, record, entries.append)

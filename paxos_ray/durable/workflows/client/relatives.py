@@ -10,6 +10,8 @@ from paxos_ray.durable.workflows.reports import RunStatus, status_of
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RunDependencies
 from paxos_ray.machines.actors.schema.family_rows import FamilyPage
+from paxos_ray.machines.actors.schema.rows import Plain, fields_of, parser_of
+from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -48,14 +50,18 @@ async def read_family(ask: AsyncStoreReader, key: str, id: str, most: int = maxs
     children: list[Relative] = []
     cursor: Fields | None = ()
     while cursor is not None and most > 0:
-        page = FamilyPage._make(await ask(Store.family, key, id, min(most, PAGE_ENTRIES), *cursor))
+        page = parser_of(FamilyPage)(
+            await ask(Store.family, key, id, min(most, PAGE_ENTRIES), *cursor)
+        )
         children += starmap(_relative, page.children)
         cursor = page.cursor
         most -= PAGE_ENTRIES
     parent = None if page.parent is None else _relative(*page.parent)
     (dependencies,) = await ask(Store.run_dependencies, [(key, id)])
-    return Family(parent, children, page.total, page.cursor, RunDependencies(*dependencies))
+    return Family(
+        parent, children, page.total, page.cursor, RunDependencies(*fields_of(dependencies))
+    )
 
 
-def _relative(group: str, record: Fields) -> Relative:
+def _relative(group: str, record: Plain[RunRecord]) -> Relative:
     return Relative(group, status_of(record))

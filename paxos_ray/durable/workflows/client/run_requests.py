@@ -55,6 +55,7 @@ from paxos_ray.handles.sending import Message, send_with_turn
 from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.family_rows import Parent
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     END_RUN,
@@ -74,7 +75,6 @@ from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
-from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.scalar_types import ATOMS
 from paxos_ray.retry import Deadline
@@ -350,7 +350,7 @@ class RunRequests:
                 (found,) = await self._waiter.ask(query, CHOICE_TIMEOUT_S)
                 if found is None:
                     break
-                record, version = RunRecord._make(found[0]), RunVersion._make(found[1])
+                record, version = parser_of(RunRecord)(found[0]), parser_of(RunVersion)(found[1])
                 if record.state in ENDED or not version.is_moving:
                     if version.misfit:
                         log.warning(_MISFIT, self._handle, version.version, escaped(version.misfit))
@@ -419,7 +419,7 @@ class RunRequests:
                 return
         group, actor, id = self._name
         # The journal lists the idempotency keys kept for a retry, and is deleted with the run.
-        record = RunRecord._make(await self._ask(Store.run, actor, id, with_reply=False))
+        record = parser_of(RunRecord)(await self._ask(Store.run, actor, id, with_reply=False))
         keys = await read_kept_keys(self._ask, record)
         deletion = self._operation(Store.delete_run, force=force, asking=self._asking_run())
         if await self._write(deletion) != (record.number, record.entries):
@@ -435,15 +435,15 @@ class RunRequests:
     def _actor(self) -> ActorName:
         return ActorName(self._name.group, self._name.key)
 
-    def _asking_run(self) -> Fields | None:
+    def _asking_run(self) -> Plain[Parent] | None:
         """Return the calling step's run as a plain `Parent` tuple, or None outside a step."""
         step = calling_step()
         if step is None:
             return None
         parent = step._parent_on(self._client.island_id)
-        return None if parent is None else tuple(parent)
+        return None if parent is None else plain_row(parent)
 
-    def _asking_timer(self) -> Fields | None:
+    def _asking_timer(self) -> Plain[Parent] | None:
         """Return a plain `Parent` with no ID if the caller is a timer of the run's actor.
 
         The store treats this caller as a failure handler, since a handler may have set the timer to
@@ -452,7 +452,7 @@ class RunRequests:
         context = calling_context()
         if context is None or not context._is_timer_of(self._client.island_id, self._actor):
             return None
-        return tuple(Parent(*self._actor, id="", is_cleanup=False))
+        return plain_row(Parent(*self._actor, id="", is_cleanup=False))
 
     def _is_in_handler(self) -> bool:
         """Return whether the caller is a failure handler of the run's actor."""

@@ -36,6 +36,7 @@ from paxos_ray.durable.workflows.client.run_requests import RunRequests
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE
 from paxos_ray.machines.actors.schema.family_rows import Parent
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     ENDED,
@@ -209,7 +210,7 @@ async def _next_page(
 
     def is_enough(page: OutputPage) -> bool:
         nonlocal run
-        run = RunRecord._make(page.record)
+        run = parser_of(RunRecord)(page.record)
         if run.state == CANCELLED and run.note == ERASED_NOTE:
             raise UnknownRun(f"{handle!r} is gone: {ERASED_NOTE}")
         limit.reschedule(None if limit_s is None else began + limit_s)

@@ -15,6 +15,7 @@ from paxos_ray.durable.workflows.reports import RunStatus, read_statuses, status
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.attribute_rows import checked_tags, checked_tenant
 from paxos_ray.machines.actors.schema.keys import encode_key
+from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import STATES, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
 from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
@@ -86,10 +87,10 @@ async def read_page(
         return RunsPage(runs, runs[-1].number if len(runs) == most else 0)
     runs = []
     for _ in range(max_queries):
-        found = Found._make(
+        found = parser_of(Found)(
             await ask(Store.find_runs, wanted.plain(), before, most - len(runs), True)
         )
-        runs += statuses_in(RunsWithOutput(*found.runs))
+        runs += statuses_in(RunsWithOutput(*fields_of(found.runs)))
         before = found.before
         if not before or len(runs) == most:
             break

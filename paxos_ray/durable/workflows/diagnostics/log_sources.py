@@ -12,6 +12,7 @@ from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.reports import read_entries
 from paxos_ray.machines.actors.calls import AsyncStoreReader, Store
 from paxos_ray.machines.actors.schema.holders import tag_of
+from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord
 
@@ -54,12 +55,12 @@ def mark_of(seed: str) -> str:
 async def read_log_sources(ask: AsyncStoreReader, key: str, id: str) -> LogSources:
     """Return a run's log sources. Raises `UnknownRun`."""
     reader = _Reader()
-    await read_entries(ask, RunRecord._make(await ask(Store.run, key, id, False)), reader.add)
+    await read_entries(ask, parser_of(RunRecord)(await ask(Store.run, key, id, False)), reader.add)
     if reader.detached:  # the latest processes may not be in the journal yet
         for name, fields in await ask(Store.attempts, [key, id]):
-            record = AttemptRecord._make(fields)
+            record = parser_of(AttemptRecord)(fields)
             if record.claimant:
-                number = AttemptName._make(name).number
+                number = parser_of(AttemptName)(name).number
                 reader.add_attempt(record.step, number, Process.of_claim(record))
     return reader.found
 

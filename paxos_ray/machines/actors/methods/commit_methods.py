@@ -47,6 +47,7 @@ from paxos_ray.machines.actors.schema.rows import (
     SLOT_READS,
     AttemptRow,
     Commit,
+    Plain,
     RepliesRow,
     ResultRow,
     SentRow,
@@ -56,6 +57,9 @@ from paxos_ray.machines.actors.schema.rows import (
     StateRow,
     TimerRow,
     named,
+    parser_of,
+    plain_row,
+    unchecked,
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
@@ -80,7 +84,6 @@ from paxos_ray.machines.values.argument_kinds import (
     list_of,
     rows_of,
 )
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 _NONE: Final[list[Any]] = []  # shared default for the lists; never mutated
 
@@ -113,23 +116,23 @@ class CommitMethods(ParentLinks, ReadChecks):
         self,
         context: Context,
         host: str,
-        slots: list[Fields],
+        slots: list[Plain[SlotCommit]],
         *,
-        reads: list[Fields] = _NONE,
-        states: list[Fields] = _NONE,
-        replies: list[Fields] = _NONE,
-        handled: list[Fields] = _NONE,
-        timers: list[Fields] = _NONE,
-        messages: list[Fields] = _NONE,
-        starts: list[Fields] = _NONE,
-        results: list[Fields] = _NONE,
-        items: list[Fields] = _NONE,
-        runs: list[Fields] = _NONE,
+        reads: list[Plain[SlotReads]] = _NONE,
+        states: list[Plain[StateRow]] = _NONE,
+        replies: list[Plain[RepliesRow]] = _NONE,
+        handled: list[Plain[AttemptRow]] = _NONE,
+        timers: list[Plain[TimerRow]] = _NONE,
+        messages: list[Plain[SentRow]] = _NONE,
+        starts: list[Plain[StartRow]] = _NONE,
+        results: list[Plain[ResultRow]] = _NONE,
+        items: list[Plain[ItemsRow]] = _NONE,
+        runs: list[Plain[RunRow]] = _NONE,
         early: list[RunKey] = _NONE,
-        permits: list[Fields] = _NONE,
+        permits: list[Plain[PermitRow]] = _NONE,
         begun: list[str] = _NONE,
         ended: list[str] = _NONE,
-    ) -> Fields:
+    ) -> Plain[CommitResult] | tuple[Plain[CommitResult], Plain[Refusals]]:
         """Apply the outcomes of turns.
 
         `begun` and `ended` list the permits whose attempts have started and ended. `early` lists
@@ -153,17 +156,17 @@ class CommitMethods(ParentLinks, ReadChecks):
         outcomes = host, slots, states, replies, handled, timers, messages, starts, results
         commit = Commit.parse(outcomes, accepted)
         result = self._commit(context, commit, accepted, items, rows, early)
-        return (result, tuple(refusals)) if has_permits else result
+        return (result, plain_row(refusals)) if has_permits else result
 
     def _commit(
         self,
         context: Context,
         commit: Commit,
         accepted: dict[int, None],
-        items: list[Fields],
+        items: list[Plain[ItemsRow]],
         runs: list[RunRow],
         early: list[RunKey],
-    ) -> Fields:
+    ) -> Plain[CommitResult]:
         """Apply a commit with its items and runs, and return a `CommitResult`.
 
         `commit` is already filtered to the `accepted` slots. Items and runs are filtered here.
@@ -196,7 +199,7 @@ class CommitMethods(ParentLinks, ReadChecks):
         if self._idle.is_active:
             self._idle.apply(context, commit)
         result = CommitResult(list(accepted), ended, self.island.full(), list(overruled))
-        return tuple(result) if overruled else result[:-1]
+        return plain_row(result) if overruled else unchecked(result[:-1])
 
     # -- actors, callers and messages -----------------------------------------------------------
 
@@ -374,8 +377,8 @@ def _without_refused(rows: list[RunRow], refusals: Refusals) -> list[RunRow]:
     if not refused:
         return rows
 
-    def is_refused(row: RunRow, fields: Fields) -> bool:
-        order = StepOrder._make(fields)
+    def is_refused(row: RunRow, fields: Plain[StepOrder]) -> bool:
+        order = parser_of(StepOrder)(fields)
         process = AttemptName(row.key, row.id, order.tag, order.number).process
         return order.action == ASK and process in refused
 

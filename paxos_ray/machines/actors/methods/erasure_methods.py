@@ -35,7 +35,7 @@ from paxos_ray.machines.actors.schema.family_rows import id_of_delayed
 from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH, tag_of_run
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.retention_rows import KEEP_RUNS
-from paxos_ray.machines.actors.schema.rows import NO_CALLER, StateRow
+from paxos_ray.machines.actors.schema.rows import NO_CALLER, Plain, StateRow, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRecord
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
@@ -44,7 +44,6 @@ from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, since
 from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.argument_kinds import TEXT
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 K = TypeVar("K")
 
@@ -56,12 +55,14 @@ class ErasureMethods(StoreBase):
 
     @since(Feature.ERASURE)
     @change(key=TEXT, cursor=CURSOR)
-    def erase(self, context: Context, key: str, cursor: Fields) -> Fields:
+    def erase(
+        self, context: Context, key: str, cursor: Plain[ErasureCursor]
+    ) -> Plain[ErasureProgress]:
         """Continue erasing an actor from an `ErasureCursor`. Returns an `ErasureProgress`."""
         self.island.erased_at = context.position
         self.island.erased_stamp = context.stamp
         self._callers.erased_slots[slot_of(key)] = context.position
-        searched = ErasureCursor._make(cursor)
+        searched = parser_of(ErasureCursor)(cursor)
         is_spared = searched.was_deleted and self._exists_without_work(key)
         erased = 0 if is_spared else self._erase_state(context, key)
         erase_timers = self._erase_leftover_timers if is_spared else self._erase_timers
@@ -69,7 +70,7 @@ class ErasureMethods(StoreBase):
             count = erase(context, key)
             erased += count
             if count >= ERASED_PER_ENTRY:
-                return tuple(ErasureProgress(erased, cursor))
+                return plain_row(ErasureProgress(erased, cursor))
         self._runs.steps.drop_outcomes(key)
         if context.level >= Feature.ERASED_WORK:
             self._runs.steps.note_erasure(key)
@@ -79,9 +80,9 @@ class ErasureMethods(StoreBase):
             )
             erased += count
             if last is not None:
-                return tuple(ErasureProgress(erased, tuple(searched._replace(dead=last))))
+                return plain_row(ErasureProgress(erased, plain_row(searched._replace(dead=last))))
         outside = self.island.erase_outside(self.name, key, searched)
-        return tuple(outside._replace(erased=erased + outside.erased))
+        return plain_row(outside._replace(erased=erased + outside.erased))
 
     def _exists_without_work(self, key: str) -> bool:
         """Return whether an actor exists and has no open run or due messages."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 from math import inf
 
 from paxos_ray.machines.actors.methods.base import StoreBase
+from paxos_ray.machines.actors.schema.answers import ClaimedSlot
 from paxos_ray.machines.actors.schema.keys import SLOTS
 from paxos_ray.machines.actors.schema.retention_rows import (
     DEFAULT_KEEP_S,
     KEEP_IDLE_ACTORS,
 )
-from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.rows import Plain, plain
 from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.turns.hosts import DEPLOYMENT, SLOT, StoredDeployment
 from paxos_ray.machines.context import Context
@@ -27,7 +28,6 @@ from paxos_ray.machines.values.argument_kinds import (
     list_of,
     maybe,
 )
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 _HOSTS = ArgumentKind(
     f"an integer from 1 to {SLOTS}", lambda value: type(value) is int and 0 < value <= SLOTS
@@ -140,7 +140,7 @@ class HostMethods(StoreBase):
     @change(host=TEXT, slots=list_of(SLOT), keep_ms=NATURAL)
     def claim_slots(
         self, context: Context, host: str, slots: list[int], *, keep_ms: int = 0
-    ) -> list[Fields]:
+    ) -> list[Plain[ClaimedSlot]]:
         """Claim slots for a host, returning a `ClaimedSlot` for each one granted.
 
         If `keep_ms` is set, the host reports actor activity so that idle actors can be deleted (see

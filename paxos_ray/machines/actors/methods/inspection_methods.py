@@ -7,17 +7,16 @@ from typing import Final
 
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage
-from paxos_ray.machines.actors.schema.item_rows import PAGE_REQUEST, PageRequest
+from paxos_ray.machines.actors.schema.answers import Inspection, ListedMessage, TimerCall
+from paxos_ray.machines.actors.schema.item_rows import PAGE_REQUEST, ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain
 from paxos_ray.machines.actors.schema.run_rows import FOR_RUNS
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import query
 from paxos_ray.machines.standard.method_spec import since as since_level
 from paxos_ray.machines.values.argument_kinds import FLAG, INTEGER, POSITIVE, TEXT, maybe
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 _LISTED: Final = 100  # maximum number of messages and of timers that `inspect` returns
 
@@ -66,13 +65,13 @@ class InspectionMethods(StoreBase):
 
     @since_level(Feature.ACTOR_ITEMS)
     @query(key=TEXT, request=PAGE_REQUEST)
-    def items(self, key: str, request: Fields) -> Fields:
+    def items(self, key: str, request: Plain[PageRequest]) -> Plain[ItemsPage]:
         """Return a plain `ItemsPage` for a `PageRequest` on an actor's collection."""
-        return self._items.page(key, PageRequest._make(request), LOAD_BYTES).plain()
+        return self._items.page(key, parser_of(PageRequest)(request), LOAD_BYTES).plain()
 
     @since_level(Feature.STORED_CALLS)
     @query(is_wall_time=FLAG, key=TEXT, id=INTEGER)
-    def timer_calls(self, is_wall_time: bool, key: str, id: int) -> list[Fields]:
+    def timer_calls(self, is_wall_time: bool, key: str, id: int) -> list[Plain[TimerCall]]:
         """Return a page of one clock's `TimerCall`s, starting at the given actor and timer."""
         every_call = self._mail.timer_calls(is_wall_time, (key, id))
         calls, _, _ = take(every_call, lambda call: len(call.payload), LOAD_BYTES)
@@ -80,7 +79,7 @@ class InspectionMethods(StoreBase):
 
     @since_level(Feature.REPLACED_SCHEDULES)
     @query(key=TEXT, id=INTEGER)
-    def wall_timer_calls(self, key: str, id: int) -> list[Fields]:
+    def wall_timer_calls(self, key: str, id: int) -> list[Plain[TimerCall]]:
         """Return a page of one actor's wall-clock `TimerCall`s, starting at the given timer."""
         own = takewhile(lambda call: call.key == key, self._mail.timer_calls(True, (key, id)))
         calls, _, _ = take(own, lambda call: len(call.payload), LOAD_BYTES)

@@ -20,6 +20,7 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     LimitUse,
     share_of,
 )
+from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, RunRecord
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments
@@ -265,13 +266,13 @@ class LimitMethods(StoreBase):
         permits = self._permits
         names = list(permits.bounds)
         if names:
-            summary["limits"] = {name: tuple(self._use_of(name)) for name in names}
+            summary["limits"] = {name: plain_row(self._use_of(name)) for name in names}
         if permits.limits_runs:
             names.append(MAX_RUNS)
-            summary["max_runs"] = tuple(self._use_of(MAX_RUNS))
+            summary["max_runs"] = plain_row(self._use_of(MAX_RUNS))
             if (found := self._blockage()) is not None:
                 tenant, blockage = found
-                summary["blockage"] = tuple(blockage)
+                summary["blockage"] = plain_row(blockage)
                 if tenant is not None:
                     summary["blocked_tenant"] = tenant
         for name in names:
@@ -281,7 +282,7 @@ class LimitMethods(StoreBase):
                 details = LimitDetails(
                     bounds, permits.counted_starts(name), name in permits.stopped
                 )
-                summary.setdefault("limit_details", {})[name] = tuple(details)
+                summary.setdefault("limit_details", {})[name] = plain_row(details)
         if departed := self._departed_hosts():
             summary["departed"] = departed
         return summary

@@ -7,15 +7,22 @@ from typing import Any
 from paxos_ray.machines.actors.methods.parent_links import ParentLinks
 from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent, id_of_delayed
 from paxos_ray.machines.actors.schema.keys import slot_of
-from paxos_ray.machines.actors.schema.rows import KEYED_MARK, NO_TIMER, Delivery, checksum_of_id
+from paxos_ray.machines.actors.schema.rows import (
+    KEYED_MARK,
+    NO_TIMER,
+    Delivery,
+    Plain,
+    checksum_of_id,
+    parser_of,
+    unchecked,
+)
 from paxos_ray.machines.actors.schema.signal_rows import flooded_name
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.backlog import BacklogCounts
+from paxos_ray.machines.standard.backlog import BacklogCounts, ListedLetter
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.values.argument_kinds import BYTES, DELAY, NATURAL, POSITIVE, TEXT, maybe
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class MessageMethods(ParentLinks):
@@ -33,7 +40,7 @@ class MessageMethods(ParentLinks):
         delay_ms: int,
         size: int,
         *,
-        parent: Fields | None = None,
+        parent: Plain[Parent] | None = None,
     ) -> int:
         """Accept a program's message. Returns its number in the slot, or 0 if it is delayed.
 
@@ -45,7 +52,7 @@ class MessageMethods(ParentLinks):
             listed = ", ".join(map(str, current["methods"]))
             raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
         if parent is not None:
-            self._check_sender(Parent._make(parent))
+            self._check_sender(parser_of(Parent)(parent))
         self._check_room(context)
         return self.deliver(context, key, method, payload, delay_ms, size, parent=parent)
 
@@ -59,7 +66,7 @@ class MessageMethods(ParentLinks):
         delay_ms: int,
         size: int,
         *,
-        parent: Fields | None = None,
+        parent: Plain[Parent] | None = None,
     ) -> int:
         """Accept a method's message, which is already committed and so is never rejected."""
         if context.keyed and not delay_ms and context.level >= Feature.CHECKED_STATES:
@@ -69,7 +76,7 @@ class MessageMethods(ParentLinks):
         else:
             number = self._mail.add(context, key, method, payload, delay_ms, size)
         if parent is not None:
-            self._link_message(context, Parent._make(parent), key, method, number)
+            self._link_message(context, parser_of(Parent)(parent), key, method, number)
         return number
 
     def _link_message(
@@ -98,9 +105,9 @@ class MessageMethods(ParentLinks):
         return self._backlog.counts(self._hosts.deployment["max_waiting"])
 
     @query(most=POSITIVE, after=NATURAL)
-    def dead(self, most: int, after: int = 0) -> list[Fields]:
+    def dead(self, most: int, after: int = 0) -> list[Plain[ListedLetter]]:
         """See `Backlog.list_dead`."""
-        return self._backlog.list_dead(most, after)
+        return list(map(unchecked, self._backlog.list_dead(most, after)))
 
     @change(id=maybe(NATURAL))
     def revive(self, context: Context, id: int | None = None) -> int:

@@ -21,10 +21,11 @@ from paxos_ray.machines.actors.methods.message_methods import MessageMethods
 from paxos_ray.machines.actors.methods.retry_methods import OF_LISTED_RUN, RetryMethods
 from paxos_ray.machines.actors.methods.run_methods import WITH_VALUE, RunMethods
 from paxos_ray.machines.actors.methods.start_methods import StartMethods
+from paxos_ray.machines.actors.schema.answers import ClaimedSlot
 from paxos_ray.machines.actors.schema.attribute_rows import GIVEN_ATTRIBUTES, GivenAttributes
 from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES
 from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent
-from paxos_ray.machines.actors.schema.item_rows import ITEMS
+from paxos_ray.machines.actors.schema.item_rows import ITEMS, ItemsRow
 from paxos_ray.machines.actors.schema.limit_rows import (
     MAX_RUNS,
     MINUTE_MS,
@@ -37,13 +38,19 @@ from paxos_ray.machines.actors.schema.rows import (
     SENT,
     SLOT_READS,
     AttemptRow,
+    Plain,
+    RepliesRow,
     ResultRow,
+    SentRow,
     SlotCommit,
     StartRow,
     StateRow,
     TimerRow,
+    fields_of,
+    parser_of,
+    unchecked,
 )
-from paxos_ray.machines.actors.schema.run_rows import RUNS, RunRecord
+from paxos_ray.machines.actors.schema.run_rows import RUNS, RunRecord, RunRow
 from paxos_ray.machines.actors.turns.hosts import SLOT
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import WrongRunState
@@ -162,40 +169,48 @@ class OldForms(
 
     @since(Feature.FAMILIES)
     @change(parent=PARENT, method=_START_OR_MESSAGE, arguments=TUPLE)
-    def for_parent(self, context: Context, parent: Fields, method: str, arguments: Fields) -> int:
+    def for_parent(
+        self, context: Context, parent: Plain[Parent], method: str, arguments: Fields
+    ) -> int:
         """Apply an enclosed start or message and set its `parent`."""
         match method, arguments:
             case ("actors.post", _) | (_, (_, _, _, _, _, False, *_)):  # not `is_committed`
-                self._check_sender(Parent._make(parent))
+                self._check_sender(parser_of(Parent)(parent))
         number = self._apply_enclosed(context, method, arguments)
         key, id_or_method, *_ = arguments
         if method in _MESSAGES:
-            self._link_message(context, Parent._make(parent), key, id_or_method, number)
+            self._link_message(context, parser_of(Parent)(parent), key, id_or_method, number)
         elif number:  # otherwise the run already existed and keeps its parent
-            self._link(context, Parent._make(parent), (key, id_or_method))
+            self._link(context, parser_of(Parent)(parent), (key, id_or_method))
         return number
 
     @since(Feature.SHARED_PLACES)
     @change(parent=PARENT, method=_START, arguments=TUPLE)
     def in_parents_place(
-        self, context: Context, parent: Fields, method: str, arguments: Fields
+        self, context: Context, parent: Plain[Parent], method: str, arguments: Fields
     ) -> int:
         """Apply an enclosed start with the `parent` and `in_parents_place` options."""
         number = self.for_parent(context, parent, method, arguments)
         key, id, *_ = arguments
-        self._make_guest(context, (key, id), Parent._make(parent))
+        self._make_guest(context, (key, id), parser_of(Parent)(parent))
         return number
 
     @since(Feature.RUN_ATTRIBUTES)
     @change(given=GIVEN_ATTRIBUTES, key=TEXT, id=TEXT, method=_START_OR_ENVELOPE, arguments=TUPLE)
     def with_attributes(
-        self, context: Context, given: Fields, key: str, id: str, method: str, arguments: Fields
+        self,
+        context: Context,
+        given: Plain[GivenAttributes],
+        key: str,
+        id: str,
+        method: str,
+        arguments: Fields,
     ) -> int:
         """Apply an enclosed start and set its `attributes`."""
         latest_run = self._runs.last_number
         number = self._apply_enclosed(context, method, arguments)
         if self._runs.last_number != latest_run:
-            self._give_attributes(context, (key, id), GivenAttributes._make(given))
+            self._give_attributes(context, (key, id), parser_of(GivenAttributes)(given))
         return number
 
     def _apply_enclosed(self, context: Context, method: str, arguments: Fields) -> int:
@@ -248,14 +263,14 @@ class OldForms(
         context: Context,
         host: str,
         slots: list[Fields],
-        states: list[Fields],
-        replies: list[Fields],
-        handled: list[Fields],
-        timers: list[Fields],
-        messages: list[Fields],
-        starts: list[Fields],
-        results: list[Fields],
-    ) -> Fields:
+        states: list[Plain[StateRow]],
+        replies: list[Plain[RepliesRow]],
+        handled: list[Plain[AttemptRow]],
+        timers: list[Plain[TimerRow]],
+        messages: list[Plain[SentRow]],
+        starts: list[Plain[StartRow]],
+        results: list[Plain[ResultRow]],
+    ) -> object:
         """Apply `commit_turns` without items, runs or permits."""
         return self._old_commit(
             context, (host, slots, states, replies, handled, timers, messages, starts, results)
@@ -264,8 +279,12 @@ class OldForms(
     @since(Feature.ACTOR_ITEMS)
     @change(commit=TUPLE, items=ITEMS, runs=RUNS)
     def commit_with_items(
-        self, context: Context, commit: Fields, items: list[Fields], runs: list[Fields]
-    ) -> Fields:
+        self,
+        context: Context,
+        commit: Fields,
+        items: list[Plain[ItemsRow]],
+        runs: list[Plain[RunRow]],
+    ) -> object:
         """Apply `commit_turns` without permits.
 
         The first argument holds the arguments of the old `commit` operation.
@@ -286,12 +305,12 @@ class OldForms(
         self,
         context: Context,
         commit: Fields,
-        items: list[Fields],
-        runs: list[Fields],
-        permits: list[Fields],
+        items: list[Plain[ItemsRow]],
+        runs: list[Plain[RunRow]],
+        permits: list[Plain[PermitRow]],
         begun: list[str],
         ended: list[str],
-    ) -> Fields:
+    ) -> object:
         """Apply `commit_turns`, always including `Refusals` in the result."""
         self.changes["commit"].check(commit)
         answer = self._old_commit(
@@ -299,7 +318,7 @@ class OldForms(
         )
         return answer if permits or begun or ended else (answer, tuple(Refusals([], [], [])))
 
-    def _old_commit(self, context: Context, commit: Fields, **fields: list[Any]) -> Fields:
+    def _old_commit(self, context: Context, commit: Fields, **fields: list[Any]) -> object:
         host, slots, *outcomes = commit
         fields.update(zip(_OUTCOMES, outcomes, strict=True))
         if not _PLAIN_SLOTS.fits(slots):  # so they are `_CheckedSlotCommit`s
@@ -308,13 +327,15 @@ class OldForms(
         return self.commit_turns(context, host, slots, **fields)
 
     @change(host=TEXT, slots=list_of(SLOT))
-    def claim(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
+    def claim(self, context: Context, host: str, slots: list[int]) -> list[Plain[ClaimedSlot]]:
         """Apply `claim_slots`, omitting `ClaimedSlot.last_at_crash` from the result."""
-        return [row[:-1] for row in self.claim_slots(context, host, slots)]
+        return [unchecked(fields_of(row)[:-1]) for row in self.claim_slots(context, host, slots)]
 
     @since(Feature.REPEATED_MESSAGES)
     @change(host=TEXT, slots=list_of(SLOT))
-    def claim_with_crashes(self, context: Context, host: str, slots: list[int]) -> list[Fields]:
+    def claim_with_crashes(
+        self, context: Context, host: str, slots: list[int]
+    ) -> list[Plain[ClaimedSlot]]:
         """Apply `claim_slots` without `keep_ms`."""
         return self.claim_slots(context, host, slots)
 
@@ -322,7 +343,7 @@ class OldForms(
     @change(host=TEXT, slots=list_of(SLOT), keep_ms=NATURAL)
     def claim_and_watch(
         self, context: Context, host: str, slots: list[int], keep_ms: int
-    ) -> list[Fields]:
+    ) -> list[Plain[ClaimedSlot]]:
         """Apply `claim_slots` with `keep_ms`."""
         return self.claim_slots(context, host, slots, keep_ms=keep_ms)
 
@@ -343,7 +364,7 @@ class OldForms(
         id: str,
         options: bytes | None,
         may_move: bool,
-        asking: Fields | None,
+        asking: Plain[Parent] | None,
     ) -> int | None:
         """Apply `retry_run` for a program or step."""
         return self.retry_run(
@@ -359,7 +380,7 @@ class OldForms(
     @since(Feature.DEPENDENT_RUNS)
     @change(key=TEXT, id=TEXT, force=FLAG, asking=maybe(PARENT))
     def delete_for(
-        self, context: Context, key: str, id: str, force: bool, asking: Fields | None
+        self, context: Context, key: str, id: str, force: bool, asking: Plain[Parent] | None
     ) -> tuple[int, int] | None:
         """Apply `delete_run` for a program or step."""
         return self.delete_run(context, key, id, force=force, asking=asking)

@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.schema.family_rows import (
     Link,
     Parent,
 )
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCEL_RUN,
     END_RUN,
@@ -28,7 +29,6 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class ParentLinks(StoreBase):
@@ -43,9 +43,9 @@ class ParentLinks(StoreBase):
     def record_of(self, name: RunKey) -> RunRecord | None:
         """Return a run as programs see it, or None if it is unknown."""
         run = self._runs.get(*name)
-        return None if run is None else RunRecord._make(self._for_programs(run, b""))
+        return None if run is None else parser_of(RunRecord)(self._for_programs(run, b""))
 
-    def _parent_of(self, child: RunKey) -> tuple[str, Fields] | None:
+    def _parent_of(self, child: RunKey) -> tuple[str, Plain[RunRecord]] | None:
         link = self._runs.families.link_of(child)
         store = None if link is None else self._stores.get(link.group)
         if link is None or store is None:
@@ -53,7 +53,7 @@ class ParentLinks(StoreBase):
         run = store.record_of((link.key, link.id))
         if run is None or store._runs.parent_id(run) != (link.group_id, link.number):  # noqa: SLF001
             return None  # the parent is gone, and another run may have reused its name
-        return link.group, tuple(run)
+        return link.group, plain_row(run)
 
     def _nearest_in_group(self, parent: Parent) -> RunRecord | None:
         """Return `parent` if it is in this group, or its nearest ancestor that is."""
@@ -67,7 +67,7 @@ class ParentLinks(StoreBase):
             if above is None:
                 break
             group, fields = above
-            run = RunRecord._make(fields)
+            run = parser_of(RunRecord)(fields)
             name = run.key, run.id
         return None
 
@@ -91,7 +91,7 @@ class ParentLinks(StoreBase):
             group, fields = above
             store = self._stores[group]
             families = store._runs.families  # noqa: SLF001 - same class
-            run = RunRecord._make(fields)
+            run = parser_of(RunRecord)(fields)
             order = families.order_of((run.key, run.id))
             if order is not None and not order.has_effect and (order.force or not is_cleanup):
                 return True

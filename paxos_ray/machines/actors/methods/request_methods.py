@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import LARGE_VALUE, StoreBase
 from paxos_ray.machines.actors.schema.erasure_rows import ERASED_NOTE, RESULT_ERASED
 from paxos_ray.machines.actors.schema.request_rows import NO_REPLY, OpenRequest
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
     CANCELLED,
     COMPLETED,
@@ -33,7 +34,6 @@ from paxos_ray.machines.values.argument_kinds import (
     maybe,
     rows_of,
 )
-from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import last_exception
 
 _REQUESTS: Final = rows_of(OpenRequest)
@@ -52,9 +52,9 @@ class RequestMethods(StoreBase):
         context: Context,
         key: str,
         id: str,
-        request: Fields,
+        request: Plain[OpenRequest],
         payload: bytes,
-        large_value: Fields | None,
+        large_value: tuple[str, Any] | None,
     ) -> bytes:
         """Send the signal in `payload` for a plain `OpenRequest`.
 
@@ -63,7 +63,7 @@ class RequestMethods(StoreBase):
         Returns `NO_REPLY`. Callers attach the request's idempotency key to this operation, so a
         repeated call returns the reply once there is one.
         """
-        new = OpenRequest._make(request)
+        new = parser_of(OpenRequest)(request)
         run = self._known(key, id)
         requests = self._runs.open_requests(run)
         if (earlier := requests.find(new.idempotency_key)) is not None:  # it outlasted its key
@@ -84,7 +84,7 @@ class RequestMethods(StoreBase):
 
     @since(Feature.REPLIES)
     @query(key=TEXT, id=TEXT, idempotency_key=TEXT)
-    def request_reply(self, key: str, id: str, idempotency_key: str) -> bytes | Fields:
+    def request_reply(self, key: str, id: str, idempotency_key: str) -> bytes | Plain[RunRecord]:
         """Return a request's encoded reply, or the plain `RunRecord` while it is pending.
 
         Raises `WrongRunState`, `UnknownRun` or `ActorErased` if the run will not reply.

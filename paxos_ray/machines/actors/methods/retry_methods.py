@@ -13,6 +13,7 @@ from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.runs.dependencies import Dependencies
 from paxos_ray.machines.actors.schema.dependency_rows import OBSTACLES, RETAINED, RunDependencies
 from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     END_RUN,
     ENDED,
@@ -64,7 +65,7 @@ class RetryMethods(StoreBase):
         *,
         options: bytes | None = None,
         keeps_version: bool = False,
-        asking: Fields | None = None,
+        asking: Plain[Parent] | None = None,
         is_committed: bool = False,
     ) -> int | None:
         """Replay a failed run, or a paused run if no `options` are given.
@@ -101,7 +102,7 @@ class RetryMethods(StoreBase):
 
     @_for_dependencies
     @change(key=TEXT, id=TEXT, asking=maybe(PARENT))
-    def take_error(self, context: Context, key: str, id: str, asking: Fields | None) -> None:
+    def take_error(self, context: Context, key: str, id: str, asking: Plain[Parent] | None) -> None:
         """Record that a step is about to learn of a run's failure.
 
         If `asking` is given, this applies only when it is the run's parent.
@@ -173,7 +174,7 @@ class RetryMethods(StoreBase):
         id: str,
         *,
         force: bool = False,
-        asking: Fields | None = None,
+        asking: Plain[Parent] | None = None,
         is_committed: bool = False,
     ) -> tuple[int, int] | None:
         """Delete a finished run and return its number and journal length.
@@ -226,11 +227,11 @@ class RetryMethods(StoreBase):
 
     @_for_dependencies
     @query(runs=RUN_KEYS)
-    def run_dependencies(self, runs: Sequence[RunKey]) -> list[Fields]:
+    def run_dependencies(self, runs: Sequence[RunKey]) -> list[Plain[RunDependencies]]:
         """Return each run's `RunDependencies`, which are empty for a missing run."""
         found = (self._runs.get(key, id) for key, id in runs)
         describe = self.dependencies.describe
-        return [tuple(RunDependencies() if run is None else describe(run)) for run in found]
+        return [plain_row(RunDependencies() if run is None else describe(run)) for run in found]
 
     def _obstacle_to(self, run: RunRecord, method: str, arguments: Fields) -> str:
         if method == "actors.retry_run":
@@ -242,5 +243,5 @@ class RetryMethods(StoreBase):
         return self.dependencies.cancellation_obstacle(run, order_or_force in (END_RUN, True))
 
 
-def _named(asking: Fields | None) -> Parent | None:
-    return None if asking is None else Parent._make(asking)
+def _named(asking: Plain[Parent] | None) -> Parent | None:
+    return None if asking is None else parser_of(Parent)(asking)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
 from paxos_ray.machines.actors.methods.base import StoreBase
-from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.rows import Plain, plain
 from paxos_ray.machines.actors.schema.source_rows import Piece
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import query, since
 from paxos_ray.machines.values.argument_kinds import TEXT, list_of
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class SourceMethods(StoreBase):
@@ -26,7 +25,7 @@ class SourceMethods(StoreBase):
 
     @since(Feature.SOURCE)
     @query(digests=list_of(TEXT))
-    def pieces(self, digests: list[str]) -> list[Fields]:
+    def pieces(self, digests: list[str]) -> list[Plain[Piece]]:
         """Return the `Piece` for each digest in order, stopping at `LOAD_BYTES`."""
         pieces, _, _ = take(map(self._piece, digests), _size_of, LOAD_BYTES)
         return plain(pieces)

@@ -39,6 +39,8 @@ from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import (
     NO_TIMER,
     Delivery,
+    Plain,
+    parser_of,
 )
 from paxos_ray.machines.actors.schema.run_rows import (
     RunKey,
@@ -58,7 +60,6 @@ from paxos_ray.machines.values.argument_kinds import (
     FLAG,
     TEXT,
 )
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class StartMethods(ParentLinks):
@@ -94,9 +95,9 @@ class StartMethods(ParentLinks):
         is_committed: bool,
         *,
         holder: str = "",
-        parent: Fields | None = None,
+        parent: Plain[Parent] | None = None,
         in_parents_place: bool = False,
-        attributes: Fields | None = None,
+        attributes: Plain[GivenAttributes] | None = None,
         large_value: tuple[str, Any] | None = None,
         joins: bool = False,
         only_queued: bool = False,
@@ -116,7 +117,7 @@ class StartMethods(ParentLinks):
         - `only_queued`: With `joins`, use only a run that has not started and is last in line.
         """
         if parent is not None and not is_committed:
-            self._check_sender(Parent._make(parent))
+            self._check_sender(parser_of(Parent)(parent))
         name = key, id
         joined = self._join(context, name, method, digest, only_queued) if joins else None
         if joined is not None:
@@ -129,11 +130,11 @@ class StartMethods(ParentLinks):
         if holder:
             self._hold_run(context, name, holder)
         if parent is not None and number:
-            self._link(context, Parent._make(parent), name)
+            self._link(context, parser_of(Parent)(parent), name)
         if parent is not None and in_parents_place:
-            self._make_guest(context, name, Parent._make(parent))
+            self._make_guest(context, name, parser_of(Parent)(parent))
         if attributes is not None and number:  # after linking, which sets inherited ones
-            self._give_attributes(context, name, GivenAttributes._make(attributes))
+            self._give_attributes(context, name, parser_of(GivenAttributes)(attributes))
         if large_value is not None:
             self._keep_value(context, name, *large_value)
         if number and context.level >= Feature.EARLY_ACTIVATIONS:

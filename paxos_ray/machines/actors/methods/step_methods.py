@@ -7,10 +7,12 @@ from typing import Final
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
 from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
+from paxos_ray.machines.actors.schema.rows import Plain, fields_of, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import FINAL
 from paxos_ray.machines.actors.schema.step_rows import (
     CLAIMED,
     AttemptName,
+    AttemptRecord,
     AttemptView,
     Callee,
     StepCallee,
@@ -30,7 +32,6 @@ from paxos_ray.machines.values.argument_kinds import (
     list_of,
     rows_of,
 )
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 _NAMES: Final = rows_of(AttemptName)
 _NAME: Final = ArgumentKind("the name of an attempt", lambda value: _NAMES.fits([value]))
@@ -54,11 +55,11 @@ class StepMethods(StoreBase):
 
     @_for_steps
     @query(name=_NAME)
-    def attempt(self, name: Fields) -> Fields | None:
+    def attempt(self, name: Plain[AttemptName]) -> Plain[AttemptView] | None:
         """Return a plain `AttemptView`, or None if the attempt has no record."""
         steps = self._runs.steps
-        key, id, tag, number = name
-        record = steps.get(AttemptName._make(name))
+        key, id, tag, number = fields_of(name)
+        record = steps.get(parser_of(AttemptName)(name))
         if record is None:
             return None
         earlier = [other.number for other, _ in steps.attempts(key, id, tag)]
@@ -68,21 +69,23 @@ class StepMethods(StoreBase):
 
     @_for_steps
     @query(run=list_of(TEXT))
-    def attempts(self, run: list[str]) -> list[tuple[Fields, Fields]]:
+    def attempts(self, run: list[str]) -> list[tuple[Plain[AttemptName], Plain[AttemptRecord]]]:
         """Return the names and records of attempts, without their outcomes.
 
         `run` is an actor key and run ID, or empty to select the whole group.
         """
         found = self._runs.steps.attempts(*run[:2])
-        return [(tuple(name), tuple(record._replace(outcome=b""))) for name, record in found]
+        return [
+            (plain_row(name), plain_row(record._replace(outcome=b""))) for name, record in found
+        ]
 
     @_for_steps
     @change(name=_NAME, claimant=TEXT, node=TEXT, pid=NATURAL)
     def claim_attempt(
-        self, context: Context, name: Fields, claimant: str, node: str, pid: int
-    ) -> Fields | None:
+        self, context: Context, name: Plain[AttemptName], claimant: str, node: str, pid: int
+    ) -> Plain[AttemptView] | None:
         """See `ActorSteps.claim`."""
-        self._runs.steps.claim(AttemptName._make(name), claimant, node, pid, wall_ms(context))
+        self._runs.steps.claim(parser_of(AttemptName)(name), claimant, node, pid, wall_ms(context))
         return self.attempt(name)
 
     @_for_steps
@@ -97,15 +100,15 @@ class StepMethods(StoreBase):
     def report_attempt(
         self,
         context: Context,
-        name: Fields,
+        name: Plain[AttemptName],
         claimant: str,
         number: int,
         output: list[bytes],
         checkpoint: bytes,
         outcome: bytes,
-    ) -> Fields | None:
+    ) -> Plain[AttemptView] | None:
         """See `ActorSteps.report`. The response omits the outcome."""
-        attempt = AttemptName._make(name)
+        attempt = parser_of(AttemptName)(name)
         self._count_as_begun(context, attempt)
         if self._runs.steps.report(attempt, claimant, number, bool(output), checkpoint, outcome):
             self._runs.add_output(context, attempt.key, attempt.id, tuple(output))
@@ -120,13 +123,13 @@ class StepMethods(StoreBase):
     def note_callees(
         self,
         context: Context,
-        name: Fields,
+        name: Plain[AttemptName],
         claimant: str,
-        added: list[Fields],
-        ended: list[Fields],
-    ) -> Fields | None:
+        added: list[Plain[Callee]],
+        ended: list[Plain[Callee]],
+    ) -> Plain[AttemptView] | None:
         """See `ActorSteps.note_callees`."""
-        attempt = AttemptName._make(name)
+        attempt = parser_of(AttemptName)(name)
         run = self._runs.get(attempt.key, attempt.id)
         if run is not None and run.state not in FINAL:  # otherwise nothing would remove the rows
             self._runs.steps.note_callees(attempt, claimant, added, ended)
@@ -134,47 +137,58 @@ class StepMethods(StoreBase):
 
     @since(Feature.DETACHED_CALLEES)
     @query(key=TEXT, id=TEXT, after=rows_of(StepCallee))
-    def step_callees(self, key: str, id: str, after: list[Fields]) -> list[tuple[Fields, bool]]:
+    def step_callees(
+        self, key: str, id: str, after: list[Plain[StepCallee]]
+    ) -> list[tuple[Plain[StepCallee], bool]]:
         """Return a page of `ActorSteps.callees`.
 
         `after` is empty or contains the previous page's last row.
         """
-        return list(first(self._runs.steps.callees(key, id, max(after, default=())), PAGE_ENTRIES))
+        last = max(map(fields_of, after), default=())
+        return list(first(self._runs.steps.callees(key, id, last), PAGE_ENTRIES))
 
     @since(Feature.ERASED_WORK)
     @change(name=_NAME)
-    def confirm_erasure(self, context: Context, name: Fields) -> Fields | None:
+    def confirm_erasure(
+        self, context: Context, name: Plain[AttemptName]
+    ) -> Plain[AttemptView] | None:
         """See `ActorSteps.confirm_erasure`."""
-        self._runs.steps.confirm_erasure(AttemptName._make(name))
+        self._runs.steps.confirm_erasure(parser_of(AttemptName)(name))
         return self.attempt(name)
 
     @since(Feature.DRAINED_STEPS)
     @change(name=_NAME, claimant=TEXT)
-    def note_drain(self, context: Context, name: Fields, claimant: str) -> Fields | None:
+    def note_drain(
+        self, context: Context, name: Plain[AttemptName], claimant: str
+    ) -> Plain[AttemptView] | None:
         """See `ActorSteps.note_drain`."""
-        self._runs.steps.note_drain(AttemptName._make(name), claimant)
+        self._runs.steps.note_drain(parser_of(AttemptName)(name), claimant)
         return self.attempt(name)
 
     @_for_steps
     @change(name=_NAME, state=TEXT, why=BYTES)
-    def give_up_attempt(self, context: Context, name: Fields, state: str, why: bytes) -> None:
+    def give_up_attempt(
+        self, context: Context, name: Plain[AttemptName], state: str, why: bytes
+    ) -> None:
         """See `ActorSteps.give_up`."""
         if state == CLAIMED:
-            self._count_as_begun(context, AttemptName._make(name))
-        self._runs.steps.give_up(AttemptName._make(name), state, why, context.level)
+            self._count_as_begun(context, parser_of(AttemptName)(name))
+        self._runs.steps.give_up(parser_of(AttemptName)(name), state, why, context.level)
 
     @_for_steps
     @change(name=_NAME, shortage=TEXT, resources=TEXT)
-    def note_shortage(self, context: Context, name: Fields, shortage: str, resources: str) -> None:
+    def note_shortage(
+        self, context: Context, name: Plain[AttemptName], shortage: str, resources: str
+    ) -> None:
         """See `ActorSteps.note_shortage`."""
-        self._runs.steps.note_shortage(AttemptName._make(name), shortage, resources)
+        self._runs.steps.note_shortage(parser_of(AttemptName)(name), shortage, resources)
 
     @_for_steps
     @change(name=_NAME)
-    def forget_attempt(self, context: Context, name: Fields) -> None:
+    def forget_attempt(self, context: Context, name: Plain[AttemptName]) -> None:
         """See `ActorSteps.forget`."""
-        self._count_as_begun(context, AttemptName._make(name))
-        self._runs.steps.forget(AttemptName._make(name))
+        self._count_as_begun(context, parser_of(AttemptName)(name))
+        self._runs.steps.forget(parser_of(AttemptName)(name))
 
     def _count_as_begun(self, context: Context, name: AttemptName) -> None:
         """Count an attempt as started once its process reports or exits.

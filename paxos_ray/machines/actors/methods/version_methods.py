@@ -7,6 +7,7 @@ from typing import Any
 
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.answers import VersionsSummary
+from paxos_ray.machines.actors.schema.rows import Plain, parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import (
     BEGUN,
     MOVE,
@@ -15,13 +16,13 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RUN_KEYS,
     RunKey,
     RunRecord,
+    RunVersion,
 )
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownObject, WrongRunState
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.values.argument_kinds import POSITIVE, TEXT
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 _for_pinned_runs = since(Feature.PINNED_RUNS)
 
@@ -70,11 +71,15 @@ class VersionMethods(StoreBase):
 
     @_for_pinned_runs
     @query(runs=RUN_KEYS)
-    def run_versions(self, runs: Sequence[RunKey]) -> list[tuple[Fields, Fields] | None]:
+    def run_versions(
+        self, runs: Sequence[RunKey]
+    ) -> list[tuple[Plain[RunRecord], Plain[RunVersion]] | None]:
         """Return each run's `RunRecord` and `RunVersion`, or None for a missing run."""
         found = (self._runs.get(key, id) for key, id in runs)
         versions = self._runs.versions
-        return [run and (self._for_programs(run, b""), tuple(versions.of(run))) for run in found]
+        return [
+            run and (self._for_programs(run, b""), plain_row(versions.of(run))) for run in found
+        ]
 
     @_for_pinned_runs
     @query(version=POSITIVE)
@@ -85,11 +90,11 @@ class VersionMethods(StoreBase):
             raise UnknownObject(f"the actors {self.name!r} have no version {version} any more")
         return {**deployment, "version": version, "id": self._hosts.group_id}
 
-    def _versions_summary(self, latest_paused: list[Fields]) -> VersionsSummary:
+    def _versions_summary(self, latest_paused: list[Plain[RunRecord]]) -> VersionsSummary:
         summary: VersionsSummary = {}
         if uses := self._runs.versions.uses():
-            summary["versions"] = {version: tuple(use) for version, use in uses.items()}
-        for paused in map(RunRecord._make, latest_paused):
+            summary["versions"] = {version: plain_row(use) for version, use in uses.items()}
+        for paused in map(parser_of(RunRecord), latest_paused):
             summary["is_paused_pinned"] = self._runs.versions.of(paused).is_pinned
             current: Any = self._hosts.deployment
             if modules := current.get("unshared_models", {}).get(current.get("fingerprint")):

@@ -25,7 +25,7 @@ from paxos_ray.machines.actors.schema.request_rows import (
     key_tag_in,
     reply_topic,
 )
-from paxos_ray.machines.actors.schema.rows import Number
+from paxos_ray.machines.actors.schema.rows import Number, Plain, parser_of
 from paxos_ray.machines.actors.schema.run_rows import (
     MAX_EVENT_REPLY_BYTES,
     RUN_RESULT,
@@ -36,7 +36,6 @@ from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import TooManyMessages
 from paxos_ray.machines.standard.table import span
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 MAX_OPEN_REQUESTS: Final = 10_000
 """The limit on one run's unanswered requests. It is part of `Feature.REPLIES`."""
@@ -70,10 +69,10 @@ class OpenRequests:
         """Record a request whose key the island is about to store."""
         self._tables.open_requests.put((self._run.number, tag_of(request.idempotency_key)), request)
 
-    def answer(self, context: Context, replies: Iterable[Fields]) -> None:
+    def answer(self, context: Context, replies: Iterable[Plain[ReplyRow]]) -> None:
         """Store and announce plain `ReplyRow`s. Only the first reply to a request counts."""
         run = self._run
-        for request_id, reply in map(ReplyRow._make, replies):
+        for request_id, reply in map(parser_of(ReplyRow), replies):
             name = run.number, key_tag_in(request_id)
             request = self._tables.open_requests.get(name)
             if request is None or request.id != request_id:

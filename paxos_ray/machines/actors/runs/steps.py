@@ -11,7 +11,7 @@ from typing import Any
 
 from paxos_ray.machines.actors.limits.permits import ActorPermits
 from paxos_ray.machines.actors.schema.limit_rows import PROCESSES
-from paxos_ray.machines.actors.schema.rows import Number
+from paxos_ray.machines.actors.schema.rows import Number, Plain, fields_of, plain_row, unchecked
 from paxos_ray.machines.actors.schema.step_rows import (
     ASK,
     ASKED,
@@ -29,6 +29,8 @@ from paxos_ray.machines.actors.schema.step_rows import (
     SAVE,
     AttemptName,
     AttemptRecord,
+    Callee,
+    StepCallee,
     StepDeaths,
     StepOrder,
     StepProgress,
@@ -71,7 +73,7 @@ class ActorSteps:
         for name, record in self._attempts.items(*span(*prefix)):
             yield AttemptName._make(name), record
 
-    def without_node(self) -> tuple[int, Fields, Fields] | None:
+    def without_node(self) -> tuple[int, Plain[AttemptName], Plain[AttemptRecord]] | None:
         """Summarize the attempts that need resources no node has.
 
         Returns their count and the oldest one's plain name and record, or None if there are none.
@@ -80,7 +82,7 @@ class ActorSteps:
         if not waiting:
             return None
         _, name = waiting.first()
-        return len(waiting), name, tuple(self._attempts[name])
+        return len(waiting), unchecked(name), plain_row(self._attempts[name])
 
     def progress(self, key: str, id: str, tag: str) -> StepProgress:
         """Return a step's progress."""
@@ -90,7 +92,7 @@ class ActorSteps:
         """Return how many of a step's processes have died in a row without progress."""
         return (self._deaths.get((key, id, tag)) or self.progress(key, id, tag)).losses
 
-    def dying(self) -> tuple[int, str, str, Fields] | None:
+    def dying(self) -> tuple[int, str, str, Plain[StepDeaths]] | None:
         """Summarize the steps that keep dying and have made no progress since.
 
         Returns their count, followed by the actor key, run ID and plain `StepDeaths` of the step
@@ -105,9 +107,9 @@ class ActorSteps:
         if not found:
             return None
         (key, id, _), deaths = max(found, key=lambda each: each[1].losses)
-        return len(found), key, id, tuple(deaths)
+        return len(found), key, id, plain_row(deaths)
 
-    def callees(self, key: str, id: str, after: Fields) -> Iterator[tuple[Fields, bool]]:
+    def callees(self, key: str, id: str, after: Fields) -> Iterator[tuple[Plain[StepCallee], bool]]:
         """Yield a run's `step_callees` keys that follow `after`.
 
         Each key is paired with whether its attempt was abandoned.
@@ -116,7 +118,7 @@ class ActorSteps:
         for row, _ in self._callees.items(after or start, end):
             if row != after:
                 record = self._attempts.get(row[: len(AttemptName._fields)])
-                yield row, record is None or record.stop_ms != 0
+                yield unchecked(row), record is None or record.stop_ms != 0
 
     # -- for hosts ------------------------------------------------------------------------------
 
@@ -228,15 +230,19 @@ class ActorSteps:
             self._put(name, record._replace(shortage=FENCED))
 
     def note_callees(
-        self, name: AttemptName, claimant: str, added: list[Fields], ended: list[Fields]
+        self,
+        name: AttemptName,
+        claimant: str,
+        added: list[Plain[Callee]],
+        ended: list[Plain[Callee]],
     ) -> None:
         """Record what the claimant is waiting for, even if the attempt was stopped."""
         record = self.get(name)
         if record is not None and (record.state, record.claimant) == (CLAIMED, claimant):
             for callee in added:
-                self._callees.put((*name, *callee), Number(0))
+                self._callees.put((*name, *fields_of(callee)), Number(0))
             for callee in ended:
-                self._callees.pop((*name, *callee))
+                self._callees.pop((*name, *fields_of(callee)))
 
     def report(
         self,

@@ -9,10 +9,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
+from paxos_ray.machines.actors.schema.limit_rows import LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.retention_rows import (
     RetentionSummary,
 )
-from paxos_ray.machines.actors.schema.rows import Mail, StoredReplies, TurnName, named, plain
+from paxos_ray.machines.actors.schema.rows import (
+    Mail,
+    Plain,
+    StoredReplies,
+    TurnName,
+    named,
+    parser_of,
+    plain,
+)
+from paxos_ray.machines.actors.schema.run_rows import RunPage, RunRecord, VersionUse
+from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord, StepDeaths
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -127,8 +138,8 @@ class LoadedStart(NamedTuple):
         is_outdated: Whether the slot's owner runs outdated code.
     """
 
-    actor: Fields | None
-    run: Fields | None
+    actor: Plain[LoadedActor] | None
+    run: Plain[RunPage] | None
     is_outdated: bool
 
 
@@ -256,9 +267,9 @@ class Inspection(TypedDict):
     state: bytes | None
     version: int | None
     host: str
-    timers: list[Fields]  # plain `ListedTimer`s
+    timers: list[Plain[ListedTimer]]
     clock: int | None
-    messages: list[Fields]  # plain `ListedMessage`s
+    messages: list[Plain[ListedMessage]]
     ids: NotRequired[list[str]]  # the message IDs; since 0.8
     collections: NotRequired[dict[int, int]]  # size in bytes, by number; since 0.9
     run: NotRequired[str]  # see `LoadedActor`; since 0.9
@@ -290,9 +301,9 @@ HostsSummary = TypedDict(
         "version": int,
         "wanted": int,
         "declared": int,  # the host count that a program last declared with the class
-        "hosts": list[Fields],  # see `hosts_in`
+        "hosts": list[Plain[HostSummary]],
         "settled": bool,
-        "error": Fields | None,  # see `start_error_in`
+        "error": Plain[StartError] | None,
         "source": NotRequired[str],  # the digest of the files, if the code is from source
         "is_refused": NotRequired[bool],  # there is an `error`, and no host has ever served
     },
@@ -323,18 +334,18 @@ class Blockage(NamedTuple):
 class LimitsSummary(TypedDict, total=False):
     """The limit fields of `Summary` (since 0.12)."""
 
-    max_runs: Fields  # its `LimitUse`, if the group has that limit
-    limits: dict[str, Fields]  # the `LimitUse` of each named limit
-    blockage: Fields  # a `Blockage`, if there is one; since 0.13
+    max_runs: Plain[LimitUse]  # if the group has that limit
+    limits: dict[str, Plain[LimitUse]]
+    blockage: Plain[Blockage]  # if there is one; since 0.13
     blocked_tenant: str  # set if the blockage affects only this tenant's bound; since 0.13
-    limit_details: dict[str, Fields]  # `LimitDetails` for limits that need them; since 0.13
+    limit_details: dict[str, Plain[LimitDetails]]  # for limits that need them; since 0.13
     departed: list[str]  # hosts that hold permits but are not in `hosts`
 
 
 class VersionsSummary(TypedDict, total=False):
     """The run version fields of `Summary` (since 0.13)."""
 
-    versions: dict[int, Fields]  # the `VersionUse` of each version that has runs
+    versions: dict[int, Plain[VersionUse]]  # for each version that has runs
     is_paused_pinned: bool  # whether the latest paused run is pinned
     unshared_models: list[str]  # if a run is paused, the modules that pinned code cannot import
 
@@ -346,13 +357,14 @@ class Summary(HostsSummary, BacklogCounts, LimitsSummary, VersionsSummary, _Cont
     dismissed: NotRequired[list[str]]  # since 0.8
     size: NotRequired[int]  # see `ActorStore.size_bytes`; since 0.9
     runs: NotRequired[dict[str, int]]  # keyed by state; since 0.9
-    stuck: NotRequired[list[Fields]]  # the `RunRecord` of the latest paused and failed run
+    stuck: NotRequired[list[Plain[RunRecord]]]  # the latest paused and failed run
     failures: NotRequired[int]  # total run failures, if any; since 0.13
-    retention: NotRequired[dict[str, Fields]]  # see `retention_in`; since 0.14
+    retention: NotRequired[dict[str, Plain[RetentionSummary]]]  # since 0.14
     delivered: NotRequired[int]  # failed runs whose errors steps received; since 0.14
     detached: NotRequired[int]  # the number of attempts at detached steps, if there are any
-    without_node: NotRequired[tuple[int, Fields, Fields] | None]  # see `ActorSteps.without_node`
-    dying: NotRequired[tuple[int, str, str, Fields] | None]  # see `ActorSteps.dying`
+    # The `ActorSteps` methods with the same names describe these two fields.
+    without_node: NotRequired[tuple[int, Plain[AttemptName], Plain[AttemptRecord]] | None]
+    dying: NotRequired[tuple[int, str, str, Plain[StepDeaths]] | None]
 
 
 def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:
@@ -363,7 +375,7 @@ def group_summary(name: str, backlog: BacklogCounts) -> Summary | None:
 def retention_in(summary: Summary) -> dict[str, RetentionSummary]:
     """Return the retention periods by name; empty if an earlier release sent `summary`."""
     times = summary.get("retention", {})
-    return {name: RetentionSummary._make(fields) for name, fields in times.items()}
+    return {name: parser_of(RetentionSummary)(fields) for name, fields in times.items()}
 
 
 def hosts_in(summary: HostsSummary) -> list[HostSummary]:
@@ -373,4 +385,4 @@ def hosts_in(summary: HostsSummary) -> list[HostSummary]:
 
 def start_error_in(summary: HostsSummary) -> StartError | None:
     """Return the error that kept a group's last host from starting, if any."""
-    return None if summary["error"] is None else StartError._make(summary["error"])
+    return None if summary["error"] is None else parser_of(StartError)(summary["error"])

@@ -9,9 +9,9 @@ import re
 from typing import Final, NamedTuple
 
 from paxos_ray.machines.actors.schema.holders import tag_of, tag_of_run
+from paxos_ray.machines.actors.schema.rows import Plain
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 ERASED_PER_ENTRY: Final = 100
 """The maximum number of rows of each kind erased per log entry."""
@@ -63,11 +63,11 @@ class ErasureProgress(NamedTuple):
 
     Attributes:
         erased: The number of rows erased.
-        cursor: The plain `ErasureCursor` for the next entry, or None if nothing is left.
+        cursor: The cursor for the next entry, or None if nothing is left.
     """
 
     erased: int
-    cursor: Fields | None
+    cursor: Plain[ErasureCursor] | None
 
 
 def key_prefixes(actor: str) -> list[str]:

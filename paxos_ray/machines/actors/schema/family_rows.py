@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from paxos_ray.machines.actors.schema.rows import Plain
+from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 MAX_ANCESTORS: Final = 100
 """The maximum number of a run's ancestors to examine. Part of `Feature.SHARED_PLACES`."""
@@ -110,8 +111,8 @@ class FamilyPage(NamedTuple):
         cursor: The cursor for the next page, or None on the last page.
     """
 
-    parent: tuple[str, Fields] | None
-    children: list[tuple[str, Fields]]
+    parent: tuple[str, Plain[RunRecord]] | None
+    children: list[tuple[str, Plain[RunRecord]]]
     total: int
     cursor: tuple[str, int] | None
 

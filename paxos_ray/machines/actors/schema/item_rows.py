@@ -7,7 +7,7 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple, Self
 from zlib import crc32
 
-from paxos_ray.machines.actors.schema.rows import named, plain
+from paxos_ray.machines.actors.schema.rows import Plain, fields_of, named, plain, unchecked
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -76,15 +76,15 @@ class ItemsPage(NamedTuple):
     keys: list[str]
     items: list[StoredItem]
 
-    def plain(self) -> Fields:
+    def plain(self) -> Plain[ItemsPage]:
         """Convert to the wire format."""
-        return self.start, self.end, self.keys, plain(self.items)
+        return unchecked((self.start, self.end, self.keys, plain(self.items)))
 
     @classmethod
-    def parse(cls, answer: Fields) -> Self:
+    def parse(cls, answer: Plain[ItemsPage]) -> Self:
         """Parse the output of `plain`."""
-        start, end, keys, items = answer
-        return cls(start, end, keys, named(StoredItem, items))
+        start, end, keys, items = fields_of(answer)
+        return cls(start, end, keys, named(StoredItem, items))  # type: ignore[arg-type]
 
     @property
     def size(self) -> int:

@@ -2,15 +2,16 @@
 
 Each row is a named tuple in code and a plain tuple when sent or stored. The log and snapshots hold
 only plain values, which every release can read, and the garbage collector skips only plain tuples.
-`plain` and `named` convert lists of rows. Field order and types are part of the format and change
-only with a feature level.
+The type checker sees such a tuple as a `Plain` row. Field order and types are part of the format
+and change only with a feature level.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from itertools import repeat
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Self, TypeVar, TypeVarTuple
 from zlib import crc32
 
 from paxos_ray.machines.operations import Operation
@@ -66,18 +67,55 @@ NO_TIMER: Final = ""
 
 Row = TypeVar("Row", bound=Fields)
 
+if TYPE_CHECKING:
+    Row_co = TypeVar("Row_co", bound=Fields, covariant=True)
+    Ts = TypeVarTuple("Ts")
 
-def named(shape: type[Row], rows: Iterable[Fields]) -> list[Row]:
+    class _Describes(Protocol[Row_co]):
+        def _row(self) -> Row_co: ...
+
+    class Plain(_Describes[Row]):
+        """The plain tuple that is sent or stored for a `Row`.
+
+        It does not look like a tuple to the checker, which would otherwise let any row's `_make`
+        take it. A row class with its own `plain` or `parse` must be converted with those methods.
+        """
+
+        def __len__(self) -> int: ...
+
+        def _row(self) -> Row: ...
+
+    def plain_row(row: Row, /) -> Plain[Row]:
+        """Convert a row to a plain tuple."""
+
+    def parser_of(shape: type[Row], /) -> Callable[[Plain[Row]], Row]:
+        """Return the `_make` of a row class, which then accepts only that class's plain rows."""
+
+    def fields_of(row: _Describes[tuple[*Ts]], /) -> tuple[*Ts]:
+        """Expose a plain row's fields, to unpack them or to let a constructor add its defaults."""
+
+    def unchecked(fields: Fields, /) -> Plain[Any]:
+        """Pass off a tuple as a plain row, for formats that omit or flatten fields."""
+
+else:  # built-ins, so that the types cost no Python calls
+    Plain = plain_row = fields_of = unchecked = tuple
+    parser_of = attrgetter("_make")
+
+OMITTED: Final = unchecked(())
+"""The plain form of a row that was not given."""
+
+
+def named(shape: type[Row], rows: Iterable[Plain[Row]]) -> list[Row]:
     """Convert plain rows to named tuples.
 
     Faster than `_make` because it runs no Python code per row and does not check lengths.
     """
-    return list(map(tuple.__new__, repeat(shape), rows))
+    return list(map(tuple.__new__, repeat(shape), rows))  # type: ignore[arg-type]
 
 
-def plain(rows: Iterable[Fields]) -> list[Fields]:
+def plain(rows: Iterable[Row]) -> list[Plain[Row]]:
     """Convert rows to plain tuples."""
-    return list(map(tuple, rows))
+    return list(map(plain_row, rows))
 
 
 # -- commit rows ------------------------------------------------------------------------------

@@ -7,7 +7,14 @@ from typing import Final, NamedTuple
 
 from paxos_ray.machines.actors.schema.attribute_rows import MAX_TAGS, Tags
 from paxos_ray.machines.actors.schema.item_rows import are_pairs
-from paxos_ray.machines.actors.schema.run_rows import QUEUED, RUNNING, STATES, RunRecord
+from paxos_ray.machines.actors.schema.rows import Plain, plain_row, unchecked
+from paxos_ray.machines.actors.schema.run_rows import (
+    QUEUED,
+    RUNNING,
+    STATES,
+    RunRecord,
+    RunsWithOutput,
+)
 from paxos_ray.machines.values.argument_kinds import ArgumentKind, rows_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
@@ -39,9 +46,9 @@ class RunFilter(NamedTuple):
     ended_since_ms: int = -maxsize
     ended_until_ms: int = maxsize
 
-    def plain(self) -> Fields:
+    def plain(self) -> Plain[RunFilter]:
         """Convert to the wire format, omitting the `Feature.SEARCH_BY_END` fields if unused."""
-        return tuple(self) if self.id or self.has_end else self[:_SHORT]
+        return plain_row(self) if self.id or self.has_end else unchecked(self[:_SHORT])
 
     @property
     def has_only_states(self) -> bool:
@@ -63,12 +70,12 @@ _SHORT: Final = RunFilter._fields.index("id")
 
 
 class Found(NamedTuple):
-    """A page of search results, as a plain `RunsWithOutput`.
+    """A page of search results.
 
     The search continues with run numbers below `before`, which is 0 when it is complete.
     """
 
-    runs: Fields
+    runs: Plain[RunsWithOutput]
     before: int
 
 

@@ -6,6 +6,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from paxos_ray.machines.actors.schema.keys import decode_key
+from paxos_ray.machines.actors.schema.rows import Plain, fields_of, plain_row
 
 ASK: Final = "ask"
 STOP: Final = "stop"
@@ -195,16 +196,16 @@ class AttemptView(NamedTuple):
     earlier: list[int]
     is_island_full: bool
 
-    def plain(self) -> tuple[object, ...]:
+    def plain(self) -> Plain[AttemptView]:
         """Convert to the wire format."""
-        return tuple(self._replace(record=tuple(self.record)))  # type: ignore[arg-type]
+        return plain_row(self._replace(record=tuple(self.record)))  # type: ignore[arg-type]
 
     @classmethod
-    def parse(cls, plain: tuple[object, ...] | None) -> AttemptView | None:
+    def parse(cls, plain: Plain[AttemptView] | None) -> AttemptView | None:
         """Parse the output of `plain`, passing through None for an unknown attempt."""
         if plain is None:
             return None
-        view = cls._make(plain)
+        view = cls._make(fields_of(plain))
         return view._replace(record=AttemptRecord._make(view.record))
 
 

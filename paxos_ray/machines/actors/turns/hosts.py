@@ -19,7 +19,7 @@ from paxos_ray.machines.actors.schema.answers import (
     StartError,
 )
 from paxos_ray.machines.actors.schema.keys import SLOTS, slot_of
-from paxos_ray.machines.actors.schema.rows import SlotCommit, TurnName, plain
+from paxos_ray.machines.actors.schema.rows import SlotCommit, TurnName, plain, plain_row
 from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.kept_deployments import KeptDeployments
@@ -281,7 +281,7 @@ class ActorHosts:
             "declared": self._declared,
             "hosts": plain(hosts),
             "settled": is_settled,
-            "error": None if self._error is None else tuple(self._error),
+            "error": None if self._error is None else plain_row(self._error),
         }
         if (source := root_of(self.deployment)) is not None:
             summary["source"] = source

@@ -21,9 +21,9 @@ from paxos_ray.machines.actors.schema.retention_rows import (
     Override,
     RetentionSummary,
 )
+from paxos_ray.machines.actors.schema.rows import Plain, plain_row
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.values.paged_snapshot import Fields
 
 
 class Retention:
@@ -71,7 +71,7 @@ class Retention:
         if context.level >= Feature.KEPT_RETENTION:
             self._deleted[name] = self._deleted.get(name, 0) + 1
 
-    def summary(self, has_served: bool) -> dict[str, Fields]:
+    def summary(self, has_served: bool) -> dict[str, Plain[RetentionSummary]]:
         """Return a `RetentionSummary` for each period.
 
         Until a host has served the group (`has_served`), periods are inherited only if they are
@@ -86,7 +86,7 @@ class Retention:
                 inherited_s=max(candidates, key=partial(_declared_s, name)).get(name),
                 deleted=self._deleted.get(name, 0),
             )
-            summaries[name] = tuple(summary)
+            summaries[name] = plain_row(summary)
         return summaries
 
     def _time_with(self, version: int, name: str) -> float:
