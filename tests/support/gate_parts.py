@@ -81,6 +81,7 @@ PARTS = {
         "handles",
         "hosting",
         "island",
+        "machines/actors/test_row_types.py",
         "mutants",
         "operations",
         "released/test_names.py",
