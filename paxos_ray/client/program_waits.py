@@ -13,6 +13,7 @@ from concurrent.futures import Future
 from typing import Any, Final, NamedTuple
 
 from paxos_ray import real_time
+from paxos_ray.client.home import IslandId
 from paxos_ray.machines.context import current_context
 
 _POLL_EXPIRY_S: Final = 2.0
@@ -22,7 +23,7 @@ _SERVER_THREAD: Final = "AnyIO worker thread"  # a daemon thread that runs a `de
 class Target(NamedTuple):
     """The actor whose run is awaited."""
 
-    island: str
+    island: IslandId
     group: str
     key: str
 

@@ -564,6 +564,8 @@ class ActorMethod(ObjectMethod):
                 step._note_query(call.response)
             elif target is not None:
                 Dependency(island, step_rows.Callee(*target), step).begin(call.response)
+                if caller.about and self._method in (caller.about.get("workflows") or ()):
+                    step._note_start(island)
         call.origin = context._note_call(island, target, call.response)
 
     # -- messages -------------------------------------------------------------------------------
@@ -588,7 +590,11 @@ class ActorMethod(ObjectMethod):
         response = self._admit(_payload_of(operation), self.patience_s)
         response.may_repeat = repeater_for(post)
         call = Call(self._actor, self._method, b"", response, operation=post)
-        ActorCaller.of(self._client, self._object).add(call)
+        caller = ActorCaller.of(self._client, self._object)
+        if (step := calling_step()) is not None and caller.about:
+            if self._method in (caller.about.get("workflows") or ()):
+                step._note_start(self._client.island_id)
+        caller.add(call)
         return response
 
     def _for_store(

@@ -213,11 +213,11 @@ class Shutdown:
     def _directly_awaited(self) -> Iterator[tuple[ActorName, float]]:
         hold_s_for = cache(_hold_s_for)
         for target, task in program_waits.polled():
-            if target.island == self._client.island:
+            if target.island == self._client.island_id:
                 hold_s = max(hold_s_for(task), program_stop.REQUEST_HOLD_S)
                 yield ActorName(target.group, target.key), hold_s
         for target, task in program_waits.runs.copy().values():
-            if target.island == self._client.island and not task.is_abandoned:
+            if target.island == self._client.island_id and not task.is_abandoned:
                 yield ActorName(target.group, target.key), hold_s_for(task)
         waits = program_waits.responses.copy().values()
         actors = self._called_actors() if waits else {}

@@ -189,7 +189,10 @@ class MethodWithKey(partial[R], Generic[P, R]):
             """Call the method. Inside a step, the call is given a key automatically."""
             is_exempt = self.func is _call_with or kwargs.get("ephemeral")
             step = None if is_exempt else current_step.get()
-            if step is None or (key := step._key_for_call((self, args, kwargs))) is None:
+            if step is None:
+                return super().__call__(*args, **kwargs)
+            island = self.args[0]._client.island_id  # noqa: SLF001 - same package
+            if (key := step._key_for_call(island, (self, args, kwargs))) is None:
                 return super().__call__(*args, **kwargs)
             return _call_with(self, key, *args, **kwargs)
 

@@ -282,7 +282,9 @@ class Method(Identified, Generic[T]):
         if self._key is not None or (step := current_step.get()) is None:
             return self._key
         is_keyed = not self._is_query and accepts_step_key(*operation[1:])
-        return step._key_for_call((self, args, kwargs)) if is_keyed else None
+        if not is_keyed:
+            return None
+        return step._key_for_call(self._client.island_id, (self, args, kwargs))
 
     def _warn_of_repeat(self, operation: Operation) -> None:
         """Warn if a call without an idempotency key may be a duplicate."""

@@ -168,7 +168,9 @@ class ActorCaller:
         if self._client.on_send is not None:
             self._client.on_send((self._name, call.key, call.method, call.payload))
         if program_waits.is_stopping and self.about and self.about["methods"].get(call.method):
-            program_waits.note_poll(program_waits.Target(self._client.island, self._name, call.key))
+            program_waits.note_poll(
+                program_waits.Target(self._client.island_id, self._name, call.key)
+            )
         error = self._client.closed_by
         step = current_step.get()
         context = step or current_context.get()

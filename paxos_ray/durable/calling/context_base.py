@@ -150,7 +150,7 @@ class CallingStep(CallingContext):
 
     # -- calls that must be applied once --------------------------------------------------------
 
-    def _key_for_call(self, call: Call) -> IdempotencyKey | None:
+    def _key_for_call(self, island: IslandId, call: Call) -> IdempotencyKey | None:
         """Return an idempotency key for a call that has none.
 
         Later attempts receive the same key for the same call. Returns None if the step's options
@@ -182,7 +182,7 @@ class CallingStep(CallingContext):
         raise NotImplementedError
 
     # -- work that the step waits for -----------------------------------------------------------
-    # Only `Dependency` calls these, except for `_note_query`.
+    # Only `Dependency` calls these, except for `_note_query` and `_note_start`.
 
     def _note_callee(
         self, island: IslandId, callee: Callee, call: Response[Any] | None = None
@@ -193,8 +193,12 @@ class CallingStep(CallingContext):
         """
         raise NotImplementedError
 
-    def _note_ended(self, callee: Callee) -> None:
+    def _note_ended(self, island: IslandId, callee: Callee) -> None:
         """Record that a run or request passed to `_note_callee` has completed."""
+        raise NotImplementedError
+
+    def _note_start(self, island: IslandId) -> None:
+        """Warn if the run that the step is starting cannot be a child of the step's run."""
         raise NotImplementedError
 
     def _note_refusal(self, idempotency_key: str, error: Exception) -> None:

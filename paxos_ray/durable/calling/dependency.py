@@ -85,7 +85,7 @@ class Dependency:
     def end(self) -> None:
         """Record that the callee has finished its work."""
         if self._step is not None:
-            self._step._note_ended(self.callee)
+            self._step._note_ended(self._island, self.callee)
 
     # -- failed runs ----------------------------------------------------------------------------
 

@@ -29,6 +29,10 @@ from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
+from paxos_ray.durable.workflows.diagnostics.other_islands import (
+    expired_key_warning,
+    foreign_start_warning,
+)
 from paxos_ray.durable.workflows.failed_children import FailedChildren
 from paxos_ray.durable.workflows.journal import (
     Version,
@@ -58,6 +62,8 @@ MAX_KEYS: Final = 10_000
 
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 """The lifetime of a key that no step retains: one day."""
+
+_KEY_MARGIN_MS: Final = 3_600_000  # another island has its own clock, and a call can be delayed
 
 _ERASURE_CHECK_TIMEOUT_S: Final = 10.0
 
@@ -134,7 +140,7 @@ class StepCalls(ContextOfRun, CallingStep):
         self._attempt.step.is_new = False  # keep its keys: the first copy may arrive late
         return True
 
-    def _key_for_call(self, call: Call) -> IdempotencyKey | None:
+    def _key_for_call(self, island: IslandId, call: Call) -> IdempotencyKey | None:
         if not self._attempt.step.options.idempotency_keys:
             return None
         if len(self._attempt.keys) >= MAX_KEYS:
@@ -142,6 +148,10 @@ class StepCalls(ContextOfRun, CallingStep):
                 f"a step can make at most {MAX_KEYS:,} calls that get idempotency keys: use "
                 "several steps, or step.options(idempotency_keys=False)"
             )
+        if island != self._group.island_id and self._is_repeat:
+            called_ms = self._attempt.step.called_ms
+            if called_ms and self._group.now_ms() - called_ms >= _KEY_TTL_MS - _KEY_MARGIN_MS:
+                self._group.warn(expired_key_warning(self._attempt.method, island))
         holder = self._step_holder_on(self._group.island_id)
         return IdempotencyKey(
             with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
@@ -233,10 +243,22 @@ class StepCalls(ContextOfRun, CallingStep):
                 call.when_done(partial(callees.pop, call, None))
             if self._attempt.on_callee is not None:
                 self._attempt.on_callee(callee)
+        else:
+            foreign = self._attempt.foreign_callees
+            foreign[(island, callee) if call is None else call] = island
+            if call is not None:
+                call.when_done(partial(foreign.pop, call, None))
         self._attempt.has_had_callees = True
 
-    def _note_ended(self, callee: Callee) -> None:
-        self._attempt.callees.pop(callee, None)
+    def _note_ended(self, island: IslandId, callee: Callee) -> None:
+        if island == self._group.island_id:
+            self._attempt.callees.pop(callee, None)
+        else:
+            self._attempt.foreign_callees.pop((island, callee), None)
+
+    def _note_start(self, island: IslandId) -> None:
+        if island != self._group.island_id:
+            self._group.warn(foreign_start_warning(self._attempt.method))
 
     def _note_refusal(self, idempotency_key: str, error: Exception) -> None:
         if (failures := self._failed_children_on(self._group.island_id)) is not None:

@@ -487,7 +487,8 @@ class StepCaller:
 
         An undo step can miss a call made inside a function whose host died, or one that a detached
         step makes just as its process is killed. Prefer calling a child directly, as in
-        `step(hotel.book)`.
+        `step(hotel.book)`. An undo step never waits for work on another island, and logs a warning
+        if it may overtake such work.
 
         #### Detached steps
 

@@ -379,6 +379,7 @@ class Execution:
     def _open(self, step: Step) -> None:
         """Initialize a new step from the run's state and queue it for an attempt."""
         step.seed = self.seed
+        step.called_ms = self.loop.now_ms
         step.tenant = self.tenant
         step.holds = self.version >= Version.HOLDERS
         step.is_cleanup = self.is_cancelled

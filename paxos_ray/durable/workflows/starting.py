@@ -193,6 +193,8 @@ class RunStarter(NamedTuple):
             payload = with_current_header(payload)
         is_committed = isinstance(sending_context(client), CallingContext)
         parent = current_parent(client.island_id)
+        if parent is None and (step := calling_step()) is not None:
+            step._note_start(client.island_id)
         start = change_of(
             self.group,
             Store.start_run,
@@ -265,7 +267,7 @@ class RunStarter(NamedTuple):
         A step's starts are idempotent even if it has turned off idempotency keys for its calls.
         """
         call = with_run_id((self.handle, args, kwargs), self.options.run_id or "")
-        if (key := step._key_for_call(call)) is not None:
+        if (key := step._key_for_call(self.client.island_id, call)) is not None:
             return key
         holder = step._step_holder_on(self.client.island_id)
         return IdempotencyKey(

@@ -25,6 +25,7 @@ from types import MethodType
 from typing import Any, Final, NamedTuple, SupportsIndex
 from zlib import crc32
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.workflows.attempts.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.attempts.retry_on import no_retry_reason
@@ -69,6 +70,12 @@ Callees = dict[object, Callee]
 
 Their work continues if the attempt is stopped, so an undo step must wait for them. Each key is the
 call's response. A callee with no response in this host, such as after a replay, is its own key.
+"""
+
+ForeignCallees = dict[object, IslandId]
+"""The islands of the callees that an undo cannot wait for, keyed by response or by island and run.
+
+They only cause a warning, so they are not stored, and a replay forgets them.
 """
 
 
@@ -166,6 +173,8 @@ class Step:
 
     # The step's place in the run.
     seed: str = ""
+    called_ms: int = 0
+    """The run's time when the method called the step. No attempt is older. 0 if unknown."""
     tenant: str = ""
     holds: bool = False
     """Whether the store retains keys and children for the run. See `Version.HOLDERS`."""
@@ -364,9 +373,12 @@ class Attempt:
 
     # For the rule "undo waits".
     callees: Callees = field(default_factory=dict)
+    foreign_callees: ForeignCallees = field(default_factory=dict)
     has_had_callees: bool = False
     awaited: Sequence[Callees] = ()
     """For an undo: the callees of the run's earlier attempts."""
+    unawaited: Sequence[ForeignCallees] = ()
+    """For an undo: the `foreign_callees` of the run's earlier attempts."""
     has_waited: bool = False
     """For an undo: whether it has finished waiting for stopped attempts."""
     detached_callees: DetachedCallees | None = None

@@ -7,7 +7,9 @@ import pytest
 
 import paxos_ray
 from paxos_ray import InvalidArgument, context, step, workflow
+from paxos_ray.client import program_waits
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.workflow_contexts.run import RunContext
 from tests.embedding.clients.orders import Order
 from tests.support.soon import SOON_S, until
@@ -165,3 +167,15 @@ def test_a_copy_of_the_folder_does_not_capture_pickled_handles(shop, embed, tmp_
     sold = embed(storage=tmp_path / "copy").counter("sold")
     shop.attach().counter("sold").increment(10)
     assert pickle.loads(pickle.dumps(sold)).increment() == 1
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+def test_a_stop_counts_only_the_waits_for_its_own_folder(orders, other, monkeypatch, is_own):
+    monkeypatch.setattr(program_waits, "is_stopping", True)
+    monkeypatch.setattr(program_waits, "_polled_until", {})
+    monkeypatch.setattr(program_waits, "_POLL_EXPIRY_S", SOON_S)
+    run = (orders if is_own else shop_at(other).actors("orders"))["polled"].place.start(1)
+    for _ in range(2):
+        run.status()
+    assert program_waits.polled()
+    assert bool(stop_of(orders._client).awaited_by_program()) is is_own

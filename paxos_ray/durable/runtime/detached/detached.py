@@ -42,11 +42,13 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, StepJob
 from paxos_ray.durable.runtime.steps.step_runner import StepRunner
 from paxos_ray.durable.source.loading import ImportFailed, install
+from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_abandoning
 from paxos_ray.durable.workflows.execution import Misfit
 from paxos_ray.durable.workflows.journal import (
     ERROR,
     FAILED_ATTEMPT,
     PROGRESS,
+    RESULT,
     STARTED,
     Entry,
     name_in,
@@ -209,14 +211,22 @@ class AttemptProcess:
         return {OVER_QUOTA: 1} if self._reports.is_island_full else {}
 
     def _interrupt(self, attempt: Attempt) -> None:
+        if not attempt.is_abandoned:  # it was just stopped, and may be killed before it reports
+            self._warn_of_abandoning()
         if self._steps is not None:
             self._steps.interrupt(attempt)
+
+    def _warn_of_abandoning(self) -> None:
+        if (context := self._attempt.context) is not None:
+            warn_of_abandoning(self._attempt, context._group.warn)  # noqa: SLF001 - internal API
 
     def _report(self, attempt: Attempt, entry: Entry) -> None:
         """Queue output, a checkpoint or the outcome for `_send_reports`."""
         is_outcome = entry.kind not in (*PROGRESS, STARTED)
         if is_outcome:  # the host kills the process once it sees the outcome
             flush_spans()
+            if entry.kind != RESULT:
+                self._warn_of_abandoning()
         if entry.kind in (ERROR, FAILED_ATTEMPT) and (stop := stop_of(self._client)):
             holding = self._hold_failure(stop, entry)
             self._loop.call_soon_threadsafe(spawn, holding, context=Context())
@@ -303,6 +313,7 @@ def _attempt_for(job: StepJob) -> Attempt:
     target = Target(name_in(job.step))
     step = Step(job.step, _refuse, target, StepOptions(), variables, no_future, **job.fields)
     step.tenant = job.deployment.get("tenant", "")
+    step.called_ms = job.deployment.get("called_ms", 0)
     step.refusals = job.deployment.get("refusals", frozenset())
     return Attempt(step, name.number, _ActorStub(name.key), name.id, is_detached=True)
 

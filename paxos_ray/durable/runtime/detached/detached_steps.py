@@ -28,6 +28,7 @@ from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, StepJob, StepProcesses
 from paxos_ray.durable.runtime.steps.callee_waits import await_callees, read_detached_callees
+from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
@@ -169,6 +170,7 @@ class DetachedSteps:
                 f"the step {attempt.method} is detached, but its function or its arguments cannot "
                 f"be pickled: {format_error(error)}. Create connections and locks in the function"
             ) from None
+        warn_of_overtaking(attempt, runner.warn)
         fields = {name: getattr(step, name) for name in _STEP_FIELDS}
         name = name_of(attempt)
         # A process running the previous release could not load a job with additional fields. It
@@ -178,6 +180,8 @@ class DetachedSteps:
             deployment = {**deployment, "guards_imports": True}
         if step.tenant:
             deployment = {**deployment, "tenant": step.tenant}
+        if attempt.number > 1:
+            deployment = {**deployment, "called_ms": step.called_ms}
         if step.refusals:
             deployment = {**deployment, "refusals": step.refusals}
         if attempt.span is not None:

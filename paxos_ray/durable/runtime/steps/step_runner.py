@@ -52,6 +52,7 @@ from paxos_ray.durable.runtime.steps.step_outcomes import StepOutcomes
 from paxos_ray.durable.runtime.steps.step_tasks import StepTasks
 from paxos_ray.durable.workflow_contexts import RunContext, StepContext
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
+from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
 from paxos_ray.durable.workflows.execution import current_execution
 from paxos_ray.durable.workflows.journal import (
     CANCEL,
@@ -150,6 +151,7 @@ class StepRunner:
                 guard.check_files()
             if attempt.step.options.undo:
                 self._give_up_children(attempt)
+                warn_of_overtaking(attempt, runner.warn)
             call = self._values.call_of(attempt)
             attempt.is_called = True
             hook = runner.code.hosting.around

@@ -128,7 +128,8 @@ class StepAttempts:
             if step.is_new:
                 effects.spent_keys += attempt.keys
                 effects.size += ITEM_BYTES * len(attempt.keys)
-            self._undos.callees.pop(step.key, None)
+            if step.key in self._undos.callees:
+                self._undos.forget(step.key)
             self.let_go(step, bool(attempt.keys) or not step.is_new, effects)
             return entry
         if entry.kind == journal.PUT_BACK:
@@ -203,6 +204,7 @@ class StepAttempts:
         step.attempt = Attempt(step, step.begun)
         if step.options.undo:
             step.attempt.awaited = self._undos.awaited()
+            step.attempt.unawaited = self._undos.unawaited()
             if self._ever_detached:
                 self._detached_callees = self._detached_callees or DetachedCallees()
                 step.attempt.detached_callees = self._detached_callees

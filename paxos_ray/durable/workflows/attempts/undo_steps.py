@@ -14,7 +14,7 @@ from paxos_ray.durable.calling.context_base import context_id, id_of_call
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.workflows.client.request_names import request_key
 from paxos_ray.durable.workflows.run import Run
-from paxos_ray.durable.workflows.steps import Attempt, Callees, Step
+from paxos_ray.durable.workflows.steps import Attempt, Callees, ForeignCallees, Step
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.machines.actors.schema.holders import with_holder
 from paxos_ray.machines.actors.schema.keys import encode_key
@@ -37,6 +37,8 @@ class UndoSteps:
         """All undo steps without an outcome, by key."""
         self.callees: dict[str, list[Callees]] = {}
         """The callees of attempts that ended without a result, by step."""
+        self.foreign_callees: dict[str, list[ForeignCallees]] = {}
+        """Those attempts' callees on other islands."""
         self.unrecorded: list[tuple[str, ...]] = []
         """The callees to record in the next `Entry.callees`."""
 
@@ -53,11 +55,21 @@ class UndoSteps:
         step = attempt.step
         if step.options.undo:
             return
-        if not attempt.has_had_callees and (callee := _only_callee(attempt)) is not None:
-            attempt.callees[callee] = callee
+        if not attempt.has_had_callees and step.target.is_repeatable:
+            _add_only_callee(attempt)
+        self.foreign_callees.setdefault(step.key, []).append(attempt.foreign_callees)
         self.callees.setdefault(step.key, []).append(attempt.callees)
         callees = dict.fromkeys(attempt.callees.copy().values())
         self.unrecorded += [(step.key, *each) for each in callees]
+
+    def forget(self, key: str) -> None:
+        """Drop the callees of a step that has a result."""
+        self.callees.pop(key, None)
+        self.foreign_callees.pop(key, None)
+
+    def unawaited(self) -> list[ForeignCallees]:
+        """Return the callees that an undo step starting now may overtake."""
+        return [each for attempts in self.foreign_callees.values() for each in attempts]
 
     def awaited(self) -> list[Callees]:
         """Return the callees that an undo step starting now must wait for."""
@@ -92,16 +104,25 @@ class UndoSteps:
         return ""
 
 
-def _only_callee(attempt: Attempt) -> Callee | None:
-    """Return the callee of a step that consists of a single wait or call.
+def _add_only_callee(attempt: Attempt) -> None:
+    """Record the callee of a step that consists of a single wait or call.
 
     The attempt may be about to make the call, or a lost attempt may already have made it.
     """
     step = attempt.step
-    if not step.target.is_repeatable:
-        return None
     function: Any = getattr(step.call, "func", step.call)
     owner = getattr(function, "__self__", function)
+    if (callee := _only_callee(step, function, owner)) is None:
+        return
+    island = owner._client.island_id  # noqa: SLF001 - not for users
+    if island == step.variables[current_context]._group.island_id:  # noqa: SLF001 - internal API
+        attempt.callees[callee] = callee
+    else:
+        attempt.foreign_callees[island, callee] = island
+
+
+def _only_callee(step: Step, function: Any, owner: Any) -> Callee | None:
+    """Return what a step waits for if it calls `function`, which belongs to the handle `owner`."""
     if isinstance(owner, Run):
         run = Callee(owner.group, encode_key(owner.key), owner.id)
         is_request = getattr(function, "__func__", None) in (Run.ask, Run.ask_async)

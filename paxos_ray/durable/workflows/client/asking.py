@@ -40,6 +40,7 @@ from paxos_ray.durable.workflows.client.request_names import (
 )
 from paxos_ray.durable.workflows.client.run_waits import submit_wait
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
+from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.calls import Change, Query, Store, change_of, query_of, wire_name
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.request_rows import (
@@ -135,7 +136,8 @@ class Asking:
         packed = await self._pack(value)
         refusals: Collection[str] = ()
         if key is None and (step := calling_step()) is not None:
-            key = step._key_for_call((self._handle, ("ask", self._name, value), {}))
+            call: Call = self._handle, ("ask", self._name, value), {}
+            key = step._key_for_call(self._client.island_id, call)
             self._has_step_key = key is not None
             refusals = step._refusals()
         elif key is None:

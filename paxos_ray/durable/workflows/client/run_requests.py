@@ -129,7 +129,7 @@ class RunRequests:
     async def status(self, timeout_s: Duration) -> RunStatus:
         """See `Run.status`. This can deliver an error to a parent (rule "delivered errors")."""
         if program_waits.is_stopping:
-            island = self._client.island
+            island = self._client.island_id
             program_waits.note_poll(program_waits.Target(island, self._name.group, self._name.key))
         status = await self._read_status(timeout_s)
         reported = None
@@ -227,7 +227,7 @@ class RunRequests:
         """
         if key is None:
             if (step := calling_step()) is not None:
-                key = step._key_for_call((self._handle, (name, value), {}))
+                key = step._key_for_call(self._client.island_id, (self._handle, (name, value), {}))
             elif task_origin.get():  # a step's Ray task may also run again, but gets no keys
                 warn_of_repeat(self._client, "signal")
         _, actor, id = self._name

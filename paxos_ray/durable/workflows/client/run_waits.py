@@ -245,7 +245,7 @@ def submit_wait(client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) 
     """Schedule a wait on the shared loop and report it to the calling context or program."""
     future = asyncio.run_coroutine_threadsafe(waiting, shared_loop())
     if program_waits.is_recording:
-        program_waits.note_run(future, program_waits.Target(client.island, name.group, name.key))
+        program_waits.note_run(future, program_waits.Target(client.island_id, name.group, name.key))
     context = current_context.get()
     if isinstance(context, CallingContext):
         actor = ActorName(name.group, name.key)
