@@ -21,6 +21,7 @@ from paxos_ray.machines.actors.calls import ALL_SUMMARIES
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import spawn
+from paxos_ray.transport.large_values import put_piece
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import identified
 from paxos_ray.transport.older_releases import refuse_older_island
@@ -30,6 +31,7 @@ from paxos_ray.wire.errors import (
     NotAdmitted,
     PaxosError,
     RayNotInitialised,
+    StorageError,
     UpgradeNeeded,
     WrongSecret,
 )
@@ -43,6 +45,7 @@ CHECK_INTERVAL_S = 1.0
 UNREACHABLE_AFTER_S = 6.0
 """How long both relays can be silent before the gateway sends its clients to other gateways."""
 
+_NODE_CHECK_INTERVAL_S = 3.0
 _EMPTY_READ = seal((NOTHING, 0.0, 0, seal([])))  # see `ReplicaReads`
 
 
@@ -60,6 +63,14 @@ class RayUpstream(Upstream):
 
     @override
     async def run(self) -> None:
+        tasks = [asyncio.create_task(work) for work in (self._follow_island(), _watch_node())]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def _follow_island(self) -> None:
         while True:
             try:
                 await self._serve(await in_thread(self._find))
@@ -153,6 +164,24 @@ class RayUpstream(Upstream):
         if id not in self._known:
             self._known.add(id)
             channel.send(request, done)
+
+
+async def _watch_node() -> None:
+    """Use the node regularly, since a driver learns only then that its node has stopped.
+
+    Ray usually terminates the process at that point. Otherwise, this raises `RayNotInitialised`.
+    """
+    while True:
+        await asyncio.sleep(_NODE_CHECK_INTERVAL_S)
+        try:
+            await in_thread(put_piece, b"")
+        except StorageError:
+            pass  # the object store is full, so it is running
+        except (RayError, OSError) as error:
+            raise RayNotInitialised(
+                f"this gateway's Ray node has stopped ({error}): start the gateway again once the "
+                "node has rejoined the cluster"
+            ) from None
 
 
 async def _result(channel: Channel, request: Request) -> Any:

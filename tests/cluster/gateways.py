@@ -20,6 +20,13 @@ OUTSIDER = 4
 MACHINES = 1, 2
 """The machines that run a gateway."""
 
+# The machines see each other's processes, so Ray would otherwise attach the gateway to the head.
+ON_NODE = """
+import functools, ray, runpy
+ray.init = functools.partial(ray.init, _node_ip_address={!r})
+runpy.run_module("paxos_ray.cli", run_name="__main__")
+"""
+
 
 class NodeGateways(Programs):
     """Runs a gateway on each of `MACHINES`."""
@@ -46,7 +53,7 @@ class NodeGateways(Programs):
         del variables["RAY_gcs_rpc_server_reconnect_timeout_s"]  # the gateway must set its own
         options = f"--listen={address(machine)}", f"--certificate={self._certificate}"
         process = self.processes[machine] = self.start(
-            *("-m", "paxos_ray.cli", "gateway", self._island, *options),
+            *("-c", ON_NODE.format(address(machine)), "gateway", self._island, *options),
             inside=self._cluster.inside(machine),
             env=variables,
             stdout=subprocess.PIPE,

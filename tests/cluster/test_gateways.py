@@ -26,8 +26,9 @@ HEAD_DOWN_S = float(os.environ.get("HEAD_DOWN_S", "0"))
 """How much longer the head stays down. Ray's own timeout is 60 s."""
 
 CLIENT = """
-import os, sys, paxos_ray
+import faulthandler, os, signal, sys, paxos_ray
 
+faulthandler.register(signal.SIGUSR1)
 island = paxos_ray.attach(sys.argv[1], address=os.environ["SHOP_ADDRESS"])
 lock = island.lock(f"of {os.getpid()}")
 token = lock.acquire()
@@ -77,7 +78,10 @@ class Outsider:
         pipes = self._process
         assert pipes.stdin is not None and pipes.stdout is not None
         pipes.stdin.write(b"%f\n" % time.time())
-        assert select.select([pipes.stdout], [], [], SOON_S)[0], self._gateways.output
+        if not select.select([pipes.stdout], [], [], SOON_S)[0]:
+            pipes.send_signal(signal.SIGUSR1)
+            time.sleep(1)  # for the traceback
+            pytest.fail(self._gateways.output)
         line = pipes.stdout.readline()
         assert line, self._gateways.output
         return int(line)
@@ -113,7 +117,6 @@ def test_clients_leave_a_gateway_that_has_lost_the_island(
     gateways.start_gateway(2)
     nodes.network.split([1], [HEAD, 2, 3])
     assert client.round() == 2
-    nodes.network.heal()
 
 
 def test_a_gateway_exits_with_its_node(nodes: Cluster, name: str, gateways: NodeGateways) -> None:

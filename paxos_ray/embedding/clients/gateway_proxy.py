@@ -8,7 +8,7 @@ import random
 import socket
 import ssl
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -64,8 +64,11 @@ class _GatewayClient(WorkerClient):
 
     @override
     def _route(self, operation: Operation, response: Response[Any], is_query: bool) -> None:
-        may_be_large = response.weight > _MAX_OPERATION_BYTES // 8  # a weight is an estimate
-        if may_be_large and (size := len(pickle.dumps(operation, 5))) > _MAX_OPERATION_BYTES:
+        size = 0
+        if response.weight > _MAX_OPERATION_BYTES // 8:  # a weight is only an estimate
+            with suppress(Exception):  # the session reports a call that cannot be pickled
+                size = len(pickle.dumps(operation, 5))
+        if size > _MAX_OPERATION_BYTES:
             self.flow_control.leave(response.weight, 1)
             why = f"the call has {size:,} bytes, but a gateway takes {_MAX_OPERATION_BYTES:,}"
             response.set_error(TooLarge(f"{why}: split it, or use a large map"))

@@ -195,6 +195,8 @@ def test_the_next_attach_after_a_restore_works(shop, source):
         (shop.folder / "copy").rename(shop.folder / "state")
         shop.finish('paxos_ray.embed("shop", storage="state")')  # advances its log
         shop.start_worker()
+    if shop.gateway:  # its client learns of the restore only when it reconnects
+        until(lambda: order._client.closed)
     assert shop.attach().actors("orders")["ann"].add() == 2
     with pytest.raises(paxos_ray.IslandReplaced, match="attach again"):
         order.add()
