@@ -1,5 +1,6 @@
 """The Django drill on a cluster, with web servers that can reach only the gateways' port."""
 
+import gc
 import itertools
 import os
 import random
@@ -114,6 +115,8 @@ def assert_confined(gateways):
     assert "timed out" in gateways.output
 
 
+# httpcore leaves a Unix socket open if it cannot connect, as while gunicorn restarts.
+@pytest.mark.filterwarnings("ignore:unclosed <socket.socket fd=:ResourceWarning")
 def test_no_start_is_lost_and_no_step_repeats(nodes, tmp_path, tmp_path_factory):
     chance = random.Random(SEED)
     faults = chance.sample(list(itertools.islice(itertools.cycle(KINDS), FAULTS)), FAULTS)
@@ -136,6 +139,7 @@ def test_no_start_is_lost_and_no_step_repeats(nodes, tmp_path, tmp_path_factory)
                     site.await_orders(chance.randint(8, 50))
                     KINDS[fault](drill)
                 site.await_orders(8)
+        gc.collect()  # while those warnings are ignored
         reader = gateways.start(
             *("-c", RESULTS, *map(str, site.acknowledged)),
             inside=gateways.outside,
