@@ -21,6 +21,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import ray
@@ -60,6 +61,7 @@ WARN_AFTER_S = 5.0
 """How long a task waits before it checks for starved tasks, and the interval between checks."""
 
 _BYTES_PER_CPU = 10_000  # Ray's resolution for resources
+_MIN_PIECE_BYTES = 500  # each piece costs a system call
 
 
 def enable() -> None:
@@ -137,12 +139,17 @@ def _share_of_node(cpus: float) -> Iterator[bool]:
     """Try to reserve the right to lend this many CPUs, and yield whether that succeeded."""
     size = round(cpus * _BYTES_PER_CPU)
     total = max(size, round(node_cpus() * _BYTES_PER_CPU))
+    # Smaller tasks may leave no contiguous range for a large one, so it locks several pieces.
+    piece = math.gcd(size, _BYTES_PER_CPU)
+    if piece < _MIN_PIECE_BYTES:
+        piece = size
     with contextlib.ExitStack() as stack:
         is_reserved = False
         with contextlib.suppress(OSError):  # for example, a full disk
             file = stack.enter_context(_node_file("lent-cpus").open("ab")).fileno()
-            starts = range(0, total - size + 1, size)
-            is_reserved = any(_try_lock(file, start, size) for start in starts)
+            starts = range(0, total - piece + 1, piece)
+            locked = (start for start in starts if _try_lock(file, start, piece))
+            is_reserved = len(list(islice(locked, size // piece))) * piece == size
         yield is_reserved
 
 

@@ -103,6 +103,48 @@ def test_waiting_tasks_let_their_producer_start(island, wait):
             ray.cancel(consumer, force=True)
 
 
+class Approval:
+    @paxos_ray.workflow
+    async def request(self):
+        return await paxos_ray.context().receive("approval")
+
+
+@ray.remote(num_cpus=HALF)
+def await_run(run, method, started):
+    started.increment()
+    getattr(run, method)()
+
+
+def test_tasks_that_wait_for_a_run_lend_their_cpus_and_can_be_cancelled(island):
+    run = island.actors("approvals", Approval)["order"].request.start()
+    started = island.counter("run started")
+    tasks = [await_run.remote(run, method, started) for method in ("result", "wait")]
+    try:
+        until(lambda: started.value() == 2)
+        assert ray.get(subtask.remote(), timeout=SOON_S) == 1
+        for task in tasks:
+            ray.cancel(task)
+            with pytest.raises(TaskCancelledError):
+                ray.get(task, timeout=SOON_S)
+    finally:
+        for task in tasks:
+            ray.cancel(task, force=True)
+
+
+def test_tasks_of_different_sizes_lend_the_whole_node(island):
+    small = wait_in.options(num_cpus=1).remote(take, "sizes")
+    until(island.queue("sizes queue").waiters)
+    time.sleep(task_waits.LEND_AFTER_S + 0.3)  # it takes the first share
+    large = wait_in.options(num_cpus=2 * HALF - 1).remote(take, "sizes")
+    try:
+        until(lambda: len(island.queue("sizes queue").waiters()) == 2)
+        ray.get(produce.remote("sizes"), timeout=SOON_S)
+        assert ray.get([small, large], timeout=SOON_S) == [1, 1]
+    finally:
+        for task in small, large:
+            ray.cancel(task, force=True)
+
+
 @ray.remote(num_cpus=2 * HALF)
 def subtask():
     return 1

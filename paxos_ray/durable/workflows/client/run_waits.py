@@ -17,7 +17,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from paxos_ray.client import program_waits
+from paxos_ray.client import blocking, program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.home import HomeClientScope
@@ -85,7 +85,7 @@ class EndWait:
         waiter = Blocking(self._client)
         reply = finish(self._begin(waiter))
         try:
-            if not wait([reply], self._limit_s).done:
+            if not _finishes_within(reply, self._limit_s):
                 finish(self._check_ended(waiter))
             return self._load(result_of(reply))
         finally:
@@ -109,7 +109,7 @@ class EndWait:
         """Wait until the run ends with any outcome or the timeout expires."""
         reply = finish(self._begin(Blocking(self._client)))
         try:
-            if wait([reply], self._limit_s).done:
+            if _finishes_within(reply, self._limit_s):
                 result_of(reply)  # raises errors from the wait, but not the run's own error
         finally:
             reply.cancel()
@@ -229,6 +229,11 @@ async def _next_page(
 def _answer_s(limit_s: float | None) -> float | None:
     """Return the time allowed for one island response, even under a short timeout."""
     return None if limit_s is None else max(limit_s, ANSWER_S)
+
+
+def _finishes_within(future: Future[Any], limit_s: float | None) -> bool:
+    """Block until a future finishes, and return whether it did so in time."""
+    return blocking.wait(lambda slice_s: bool(wait([future], slice_s).done), limit_s)
 
 
 async def _is_done_within(future: Future[Any], limit_s: float) -> bool:
