@@ -611,6 +611,14 @@ def mark_descendants(mark: int) -> None:
         os.environ[_MARK_VARIABLE] = str(mark)
 
 
+def mark_others(pids: Iterable[int], mark: int) -> None:
+    """Mark these processes and their future descendants, where the system permits it."""
+    if _marks_by_limit():
+        for pid in pids:
+            with suppress(OSError):  # it has exited, or belongs to another user
+                resource.prlimit(pid, _RLIMIT_LOCKS, (mark, resource.RLIM_INFINITY))
+
+
 def own_mark() -> int | None:
     """Return this process's mark, or None if it has none that other processes can read."""
     if _marks_by_limit():

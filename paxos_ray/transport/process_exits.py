@@ -33,7 +33,7 @@ class ProcessTree(NamedTuple):
         node: Ray's ID for the node.
         view: The `system.process_view` in which the IDs are valid.
         pids: The process, and the descendants that it had before it was marked.
-        mark: The mark of all later descendants. See `system.mark_descendants`.
+        mark: The mark of its descendants. See `system.mark_descendants`.
     """
 
     node: str
@@ -54,6 +54,9 @@ def own_tree(node: str) -> ProcessTree | None:
             pids = {pid}
             if system.may_have_children():
                 pids = system.with_descendants(pids, system.processes())
+                # A process pool, for example, may start further processes later.
+                if mark >= _FIRST_MARK:  # a detached step's watcher must not get the step's mark
+                    system.mark_others(pids - system.marks_of(pids).keys(), mark)
             return ProcessTree(node, system.process_view(), tuple(sorted(pids)), mark)
     return None
 

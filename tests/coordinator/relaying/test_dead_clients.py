@@ -68,6 +68,14 @@ class Holder:
         self.child = subprocess.Popen(command, shell=True, stdout=subprocess.PIPE, **options)
         return int(self.child.stdout.readline())
 
+    def continue_child(self):
+        """Send a line to the child, and return the next process ID that it prints."""
+        self.child.stdin.write(b"\n")
+        self.child.stdin.flush()
+        pid = int(self.child.stdout.readline())
+        self.child.wait()
+        return pid
+
     def tree(self):
         return tuple(process_tree())
 
@@ -95,6 +103,18 @@ def test_the_retry_of_a_crashed_task_gets_its_queue_item(island):
     queue = island.queue("crashes")
     queue.put("item")
     assert call(take_and_crash_once, queue, island.counter("attempts")) == "item"
+
+
+@ray.remote(num_cpus=0)
+def acquire_and_return(path):
+    paxos_ray.attach(NAME).lock("returned").acquire(on_lost=path.touch)
+
+
+def test_a_holder_is_told_when_its_session_ends_with_its_task(island, tmp_path):
+    """A thread that the task started may still be working."""
+    call(acquire_and_return, tmp_path / "lost")
+    island.lock("returned").acquire(timeout_s=SOON_S)
+    until((tmp_path / "lost").exists)
 
 
 def test_a_holder_is_watched_before_its_first_grant_even_if_its_line_is_slow(island):
@@ -147,6 +167,21 @@ def test_locks_stay_while_the_holder_or_a_subprocess_may_be_running(island):
     finally:
         for pid in *survivors, pids["paused"]:
             os.kill(pid, signal.SIGKILL)
+
+
+def test_a_lock_stays_for_a_process_that_an_earlier_child_starts_later(island):
+    """For example, a process pool may be older than the actor's first use of an island."""
+    holder = Holder.remote()
+    command = "echo $$; read line; setsid sh -c 'echo $$; exec sleep 600' &"
+    call(holder.start, command, stdin=subprocess.PIPE)
+    call(holder.acquire, "grandchild")
+    survivor = call(holder.continue_child)
+    try:
+        ray.kill(holder)
+        with pytest.raises(paxos_ray.TimedOut):
+            island.lock("grandchild").acquire(timeout_s=dead_clients.WATCH_S)
+    finally:
+        os.kill(survivor, signal.SIGKILL)
 
 
 def test_another_node_is_checked_by_a_task():
