@@ -199,6 +199,8 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
             if status is LOST:
                 raise NotHeld(f"{spec.handle!r}: request {answer[1]} is no longer held or waiting")
             if status is OBJECT_RETIRED:
+                if (grant := Grant.find(spec.handle.client, _id_of(spec, answer[1]))) is not None:
+                    grant.forget()
                 raise NotHeld(f"{spec.handle!r}: retired while request {answer[1]} was waiting")
             # If the session had already ended, the request was never queued, so retry it once.
             if status is WAITING or ((tried or answer) and not (yield from has_time())):
@@ -213,10 +215,14 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
         raise
 
 
+def _id_of(spec: RequestSpec[Any], number: int) -> GrantId:
+    return GrantId(spec.handle.machine.kind, spec.handle.name, number)
+
+
 def _start_holding(spec: RequestSpec[Any], number: int, lease: Lease) -> Steps[None]:
     """Track a grant that is about to be returned to its holder."""
     handle = spec.handle
-    id = GrantId(handle.machine.kind, handle.name, number)
+    id = _id_of(spec, number)
     if spec.on_lost is not None:
         yield from watch_grant(handle, id, lease, spec.lease_ms, spec.on_lost)
     elif (grant := Grant.find(handle.client, id)) is not None:

@@ -35,6 +35,7 @@ The remainder allows for clock drift, and gives the holder time to stop.
 EXPIRED: Final = "its lease expired"
 REVOKED: Final = "it was revoked"
 SESSION_ENDED: Final = "its session ended"
+OBJECT_RETIRED: Final = "it was retired"
 UNEXPLAINED: Final = "its lease or session ended, or it was revoked"
 
 _NOUNS: Final = {"lock": "token", "semaphore": "token", "election": "term", "queue": "delivery"}
@@ -117,6 +118,12 @@ class Grant:
         grant = None if (session := client.session) is None else session.grants.get(id)
         return grant if isinstance(grant, Grant) else None
 
+    @staticmethod
+    def of_object(client: Client, name: str) -> list[Grant]:
+        """Return the session's records for one object."""
+        grants = () if (session := client.session) is None else session.grants.copy().values()
+        return [grant for grant in grants if isinstance(grant, Grant) and grant.id.name == name]
+
     @property
     def is_tracked(self) -> bool:
         """Whether the session still holds or awaits the grant, as far as this process knows."""
@@ -135,6 +142,8 @@ class Grant:
 
     def forget(self) -> bool:
         """Stop tracking the grant. Returns True to only one caller."""
+        if not self.is_tracked:  # another record may have this ID by now
+            return False
         was_tracked = self._session.grants.pop(self.id, None) is not None
         self.reschedule()
         return was_tracked
@@ -155,6 +164,8 @@ class Grant:
             self.forget()  # as with `ray.shutdown`, this is a release rather than a loss
         elif isinstance(error, OutcomeUnknown):
             self.lose(SESSION_ENDED)
+        elif error is None and self.on_lost is not None:  # a thread may still be working
+            self.lose("its session ended, because its task returned")
         elif error is None or self.is_waiting:
             self.forget()
         else:
@@ -228,12 +239,13 @@ class GrantCall:
         has_lease = self._method in _REQUESTS or self._method in _RENEWALS
         lease_ms = self._arguments[index] if has_lease and index < len(self._arguments) else None
         self._lease = Lease.starting_now(lease_ms)
+        self._renewed = self._find() if self._method in _RENEWALS else None
         if self._method in _RELEASES and (grant := self._find()) is not None:
             grant.is_releasing = True
 
     def follow(self, response: Response[Any]) -> None:
         """Update the session's grants when the call's response arrives."""
-        if self._method in _RENEWALS and (grant := self._find()) is not None:
+        if (grant := self._renewed) is not None:
             grant.renewals[self] = self._lease
             grant.reschedule()
         self._wait_for(response)
@@ -254,6 +266,9 @@ class GrantCall:
             if grant is not None and is_granted:
                 grant.hold(self._lease)
         elif method in _RENEWALS:
+            renewed = self._renewed
+            if renewed is not None and renewed.is_releasing and not renewed.is_tracked:
+                return  # another thread has released it since
             if (grant := self._track(self._arguments[0])) is not None:
                 grant.renewals.pop(self, None)
                 grant.hold(self._lease)

@@ -52,6 +52,9 @@ class Holding(Generic[T]):
     survive, and is never released for you. The callback is not called once the holder has started
     to release the grant, or while the program exits.
 
+    A callback that refers to a handle keeps a Ray task's session open until the grant ends, even
+    after the task returns. Use a `with` block, so that a failing task still releases the grant.
+
     A callback costs one read and a watch. If the wait for the grant took more than a tenth of
     `lease_ms`, the lease is also renewed once, so that the holder knows when it started.
     """

@@ -17,6 +17,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.handles.background import call_until_answered
 from paxos_ray.handles.grants import (
     EXPIRED,
+    OBJECT_RETIRED,
     REVOKED,
     SESSION_ENDED,
     UNEXPLAINED,
@@ -68,6 +69,9 @@ def watch_grant(
     if grant is None:
         raise NotHeld(f"{handle!r}: {id.number} was granted, but {SESSION_ENDED}")
     grant.on_lost = _Callback(on_lost, id).start
+    if not grant.is_tracked:  # it ended before there was a callback to call
+        grant.on_lost = None
+        raise NotHeld(f"{handle!r}: {id.number} was granted, but {UNEXPLAINED}")
     grant.hold(lease)
     own_handle = type(handle)(grant.client, id.name)
 
@@ -106,7 +110,7 @@ async def _await_loss(handle: Any, number: int) -> str | None:
             return UNEXPLAINED
         while (change := await events.anext()) is not None:
             if change.event == RETIRED:
-                return "it was retired"
+                return OBJECT_RETIRED
             if change.key == number and change.event[0] in _REASONS:
                 return _REASONS[change.event[0]]
     await asyncio.sleep(_RETRY_DELAY_S)  # the watch may end before the client is closed

@@ -9,12 +9,14 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import pytest
 
 from paxos_ray import InvalidArgument, NotHeld, embed, testing
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.handles.grants import Grant, GrantCall
 from tests.support.soon import SOON_S, until
 
 
@@ -159,6 +161,54 @@ def test_a_holder_is_told_when_its_object_is_gone(island, end):
     island.lock("x").acquire(on_lost=lost.set)
     end(island)
     assert lost.wait(SOON_S)
+
+
+def test_retiring_an_object_leaves_no_grants_behind(island, warnings):
+    island.lock("x").acquire()
+    island.retire("x")
+    assert not island._client.session.grants
+    assert warnings() == ["has lost lock 'x' (token 1): it was retired"]
+
+
+def test_a_request_for_a_retired_object_leaves_nothing_behind(island):
+    other = island.another_client()
+    other.lock("x").acquire()
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(island.lock("x").acquire)
+        until(lambda: island._client.events._buffers)
+        other.retire("x")
+        with pytest.raises(NotHeld):
+            waiting.result(SOON_S)
+    assert not island._client.session.grants
+
+
+def test_a_loss_just_before_the_callback_is_registered_is_not_missed(island, monkeypatch):
+    track = Grant.track
+
+    def track_and_lose(client, id, lease):
+        grant = track(client, id, lease)
+        grant.lose("its session ended")
+        return grant
+
+    monkeypatch.setattr("paxos_ray.handles.loss_watch.Grant", SimpleNamespace(track=track_and_lose))
+    with pytest.raises(NotHeld):
+        island.lock("x").acquire(on_lost=lambda: None)
+
+
+def test_a_slow_renewing_thread_does_not_revive_a_released_grant(island, monkeypatch):
+    lock = island.lock("x")
+    token = lock.acquire()
+    follow = GrantCall.follow
+
+    def release_and_follow(call, response):
+        monkeypatch.undo()
+        lock.release(token)
+        follow(call, response)
+
+    monkeypatch.setattr(GrantCall, "follow", release_and_follow)
+    lock.renew(token)
+    settle()
+    assert not island._client.session.grants
 
 
 def test_a_coroutine_function_runs_on_the_holders_loop(island):
