@@ -7,7 +7,7 @@ They are sent as plain values, like the rows in `rows`. Types that contain other
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple, NotRequired, Self, TypedDict, cast
+from typing import Any, Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
 from paxos_ray.machines.actors.schema.limit_rows import LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.retention_rows import (
@@ -18,6 +18,7 @@ from paxos_ray.machines.actors.schema.rows import (
     Plain,
     StoredReplies,
     TurnName,
+    fields_of,
     named,
     parser_of,
     plain,
@@ -171,9 +172,9 @@ class HostView(NamedTuple):
         return plain(self.slots), self.full
 
     @classmethod
-    def parse(cls, answer: Fields) -> Self:
+    def parse(cls, answer: Plain[Any]) -> Self:
         """Parse the output of `plain`."""
-        slots, full = answer
+        slots, full = fields_of(answer)
         return cls(named(SlotView, slots), full)
 
 
@@ -189,9 +190,9 @@ class RepliesPage(NamedTuple):
         return self.mark, plain(self.commits), self.is_last
 
     @classmethod
-    def parse(cls, answer: Fields) -> Self:
+    def parse(cls, answer: Plain[Any]) -> Self:
         """Parse the output of `plain`."""
-        mark, commits, is_last = answer
+        mark, commits, is_last = fields_of(answer)
         return cls(mark, named(StoredReplies, commits), is_last)
 
 
@@ -210,9 +211,9 @@ class MailPage(NamedTuple):
         return [(number, *mail) for number, mail in self.messages.items()], self.last_message
 
     @classmethod
-    def parse(cls, answer: Fields) -> Self:
+    def parse(cls, answer: Plain[Any]) -> Self:
         """Parse the output of `plain`."""
-        rows, last_message = answer
+        rows, last_message = fields_of(answer)
         return cls({number: Mail._make(mail) for number, *mail in rows}, last_message)
 
 
