@@ -92,6 +92,7 @@ nav:
       - agents.md
       - many-runs.md
       - tenants.md
+      - several-islands.md
       - objects.md
       - classes.md
       - determinism.md

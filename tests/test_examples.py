@@ -146,6 +146,12 @@ def test_transfers() -> None:
     assert re.search(r"^all \d{3} transfers arrived exactly once: True$", out, re.MULTILINE), out
 
 
+def test_bank() -> None:
+    out = run("bank.py")
+    assert "total balance after the crashes: 6000\n" in out
+    assert "all 200 transfers arrived exactly once: True\n" in out
+
+
 def test_batch_job() -> None:
     out = run("batch_job.py", starts_ray=True)
     assert "the driver was killed: True\n" in out
