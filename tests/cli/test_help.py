@@ -19,6 +19,7 @@ ON_RAY = [
     "renew",
     "raise-level",
     "deploy",
+    "gateway",
     "http",
     "status",
     "events",
