@@ -7,9 +7,8 @@ They are sent as plain values, like the rows in `rows`. Types that contain other
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, NotRequired, Self, TypedDict, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NotRequired, Self, TypedDict, cast
 
-from paxos_ray.machines.actors.schema.limit_rows import LimitDetails, LimitUse
 from paxos_ray.machines.actors.schema.retention_rows import (
     RetentionSummary,
 )
@@ -23,10 +22,13 @@ from paxos_ray.machines.actors.schema.rows import (
     parser_of,
     plain,
 )
-from paxos_ray.machines.actors.schema.run_rows import RunPage, RunRecord, VersionUse
-from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord, StepDeaths
 from paxos_ray.machines.standard.backlog import BacklogCounts
 from paxos_ray.machines.values.paged_snapshot import Fields
+
+if TYPE_CHECKING:  # a starter imports this module, and needs none of these
+    from paxos_ray.machines.actors.schema.limit_rows import LimitDetails, LimitUse
+    from paxos_ray.machines.actors.schema.run_rows import RunPage, RunRecord, VersionUse
+    from paxos_ray.machines.actors.schema.step_rows import AttemptName, AttemptRecord, StepDeaths
 
 # -- for hosts --------------------------------------------------------------------------------
 
