@@ -3,7 +3,7 @@
     python examples/rate_limiter.py
 
 Four tasks call an API that allows 100 tokens in any two seconds. A rate limiter makes them wait for
-their turns, so the API never sees more than that, even during the failover.
+their turns, so they never send more than that, even during the failover.
 """
 
 import os

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
+from math import ceil
 from sys import maxsize
 from typing import Any, Final, NamedTuple
 
@@ -128,7 +129,8 @@ class RateLimiter(Standard):
         if (rate, _in_ms(period_s)) != (self._rate, self._period_ms):
             raise ConfiguredOtherwise(
                 f"the rate is {_describe(self._rate, self._period_ms)}, not "
-                f"{_describe(rate, _in_ms(period_s))}: call resize to change it"
+                f"{_describe(rate, _in_ms(period_s))}: omit the rate to use the current one, or "
+                "call resize to change it"
             )
         return False
 
@@ -426,7 +428,8 @@ class RateLimiter(Standard):
 
 
 def _in_ms(period_s: Duration) -> int:
-    return round(1000 * seconds("period_s", period_s))
+    """Round up, so that the limiter is never more permissive than it was asked to be."""
+    return ceil(round(1000 * seconds("period_s", period_s), 3))
 
 
 def _describe(rate: int, period_ms: int) -> str:

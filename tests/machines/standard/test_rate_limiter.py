@@ -159,3 +159,9 @@ def test_downtime_counts_but_a_clock_that_is_set_back_does_not(ann: Caller) -> N
     assert ann.twin().due() == 60_001, "the first minute may be clock skew"
     ann.at(60_001)
     assert ann.read("available") == 10
+
+
+@pytest.mark.parametrize(("period_s", "stored_s"), [(1 / 3, 0.334), (0.007, 0.007), (1.1, 1.1)])
+def test_a_period_is_never_rounded_down(ann: Caller, period_s: float, stored_s: float) -> None:
+    ann.change("resize", 10, period_s)
+    assert ann.read("limit") == (10, stored_s)
