@@ -39,7 +39,7 @@ INTERNAL = re.compile(
 )
 """Internal classes. Public objects refer to them, but programs never use them."""
 
-MADE = {f"{PACKAGE}.{name}" for name in ("Context", "Promise")}
+MADE = {f"{PACKAGE}.{name}" for name in ("Context", "Legislator", "Promise")}
 """The classes in `paxos_ray` that programs create instances of, for example in their tests, besides
 errors and classes with fields. Of the other classes, they only receive instances."""
 
