@@ -284,7 +284,10 @@ class Method(Identified, Generic[T]):
         is_keyed = not self._is_query and accepts_step_key(*operation[1:])
         if not is_keyed:
             return None
-        return step._key_for_call(self._client.island_id, (self, args, kwargs))
+        key: IdempotencyKey | None = step._key_for_call(
+            self._client.island_id, (self, args, kwargs)
+        )
+        return key
 
     def _warn_of_repeat(self, operation: Operation) -> None:
         """Warn if a call without an idempotency key may be a duplicate."""

@@ -176,6 +176,8 @@ class Deployed(Deployment, _Identity):
     """The tenant of a detached step's run, for the log records of its process."""
     refusals: NotRequired[frozenset[str]]
     """A detached step's `Step.refusals`."""
+    called_ms: NotRequired[int]
+    """A detached step's `Step.called_ms`, after its first attempt."""
     trace_header: NotRequired[str]
     """The span of a detached step if its run is traced. See `tracing.to_header`."""
 
