@@ -72,7 +72,7 @@ class RelayCalls:
             if error is not None:
                 is_lost = isinstance(error, ProcessLost | NoQuorum)
                 if relay is self._link.relay and (is_lost or RELAY_RESTARTING in str(error)):
-                    self._choose_relay(lost=True)
+                    self._choose_relay(lost=True, cause=error)
                 error = self.for_client(error)
             done(result, error)
 
@@ -97,12 +97,15 @@ class RelayCalls:
         if self._calls:
             self._choose_relay(lost=True)
 
-    def _choose_relay(self, lost: bool) -> None:
+    def _choose_relay(self, lost: bool, cause: Exception | None = None) -> None:
         silent_s = 0.0
         if self._calls:
             silent_s = self._loop.time() - next(iter(self._calls.values())).due
         if self._link.fail_over(max(0.0, silent_s), lost):
             abandoned = list(self._calls.values())
             self._calls.clear()
+            # Each client must see `NoQuorum` itself, in order to back off and tell its callers.
+            if not isinstance(cause, NoQuorum):
+                cause = ConnectionLost("the gateway has switched to another relay")
             for call in abandoned:
-                call.done(None, ConnectionLost("the gateway has switched to another relay"))
+                call.done(None, cause)
