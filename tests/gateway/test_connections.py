@@ -6,11 +6,14 @@ import time
 
 import pytest
 
+import paxos_ray
 from paxos_ray import InvalidArgument, UpgradeNeeded
 from paxos_ray.gateway import connection, server
 from paxos_ray.lines import frames
 from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES, Verdict
+from paxos_ray.wire.large_values import PIECE_BYTES
 from tests.gateway.peers import Peer, local_gateway
+from tests.support.gateways import SECRET, disconnect
 from tests.support.soon import SOON_S, until
 
 
@@ -122,3 +125,28 @@ def test_a_stopping_gateway_finishes_calls_but_not_long_polls(local, peer, monke
     local.island.respond(1, "written")
     assert peer.response() == (3, frames.ANSWER, pickle.dumps(("written", None)))
     assert peer.response() is None
+
+
+def test_stalled_uploads_delay_no_write(local, monkeypatch):
+    """A frozen voter stalls them, which must not keep a client from renewing its locks."""
+    monkeypatch.setattr(connection, "MAX_CALL_BYTES", connection.MAX_CALL_BYTES >> 10)
+    piece = bytes(PIECE_BYTES >> 10)
+    url = f"paxos-ray://127.0.0.1:{local.port}?tls=off"
+    island = paxos_ray.attach("shop", address=url, secret=SECRET)
+
+    def forwarded(method):
+        calls = enumerate(local.island.calls)
+        return [index for index, (request, _) in calls if request.method == method]
+
+    try:
+        stores = island._client.link.value_stores
+        uploads = [stores.keep(["voter"], None, number, piece)["voter"] for number in range(20)]
+        until(lambda: forwarded("keep_piece"))
+        island.counter("sold").increment.remote()
+        until(lambda: forwarded("open"))
+        for number, upload in enumerate(uploads):
+            index = until(lambda number=number: forwarded("keep_piece")[number:])[0]
+            local.island.respond(index, {"voter": (number, None)})
+            assert upload.wait(SOON_S) == number
+    finally:
+        disconnect(url)

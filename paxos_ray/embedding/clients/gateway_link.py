@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from concurrent.futures import Future
-from functools import partial
 from typing import Any, NamedTuple, cast
 
 from typing_extensions import override
 
+from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
 from paxos_ray.embedding.clients.client_proxy import ClientLink
 from paxos_ray.embedding.command_calls import Request
 from paxos_ray.embedding.gateway_calls import KEEP_PIECE
 from paxos_ray.embedding.owner_proxy import OwnerProxy
 from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
+from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
+
+MAX_UPLOADS = 8
+"""How many pieces are sent at a time, which is half of what a gateway takes from one client.
+
+A frozen voter stalls them. If they filled the connection, the client could not renew its locks.
+"""
 
 _LIST_TIMEOUT_S = 5.0
 
@@ -52,6 +60,7 @@ class GatewayValueStores(ValueStores):
 
     def __init__(self, proxy: OwnerProxy) -> None:
         self._proxy = proxy
+        self._uploads = asyncio.Semaphore(MAX_UPLOADS)
 
     @override
     def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -61,9 +70,9 @@ class GatewayValueStores(ValueStores):
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
     ) -> dict[str, RemoteCall]:
-        call = self._proxy.call(KEEP_PIECE, (tuple(ids), content, number, piece))
+        request = Request(KEEP_PIECE, (tuple(ids), content, number, piece))
         futures: dict[str, Future[Any]] = {id: Future() for id in ids}
-        call.future().add_done_callback(partial(_settle_each, futures))
+        shared_loop().call_soon_threadsafe(spawn, self._upload(request, futures))
         return {id: LocalCall(future) for id, future in futures.items()}
 
     @override
@@ -74,13 +83,14 @@ class GatewayValueStores(ValueStores):
     def read(self, id: str, content: Content, number: int) -> RemoteCall:
         return self._proxy.start(Request("read_piece", (content, number), id))
 
-
-def _settle_each(futures: dict[str, Future[Any]], call: Future[Any]) -> None:
-    for id, future in futures.items():
-        if (error := call.exception()) is None:
-            settle(future, *call.result()[id])
-        else:
-            future.set_exception(error)
+    async def _upload(self, request: Request, futures: dict[str, Future[Any]]) -> None:
+        try:
+            async with self._uploads:
+                outcomes = await asyncio.wrap_future(self._proxy.start(request).future())
+        except Exception as error:  # noqa: BLE001 - passed to the caller
+            outcomes = dict.fromkeys(futures, (None, error))
+        for id, future in futures.items():
+            settle(future, *outcomes[id])
 
 
 def _list(proxy: IslandServer, method: str, limit_s: float) -> Any:
