@@ -264,7 +264,9 @@ class _Connection(PacedLine):
 
     def _attach_forwarded(self, proof: bytes, respond: Respond) -> None:
         self._is_forwarded = True
-        respond(pickle.dumps((self._welcome_client(ATTACH_FORWARDED, proof), PYTHON)), None)
+        welcome = self._welcome_client(ATTACH_FORWARDED, proof)
+        self._commands.sessions.sync_from_now_on()
+        respond(pickle.dumps((welcome, PYTHON)), None)
 
     def _welcome_client(self, method: str, proof: bytes) -> tuple[Any, ...]:
         server = self._commands.server

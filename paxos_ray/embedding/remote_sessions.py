@@ -17,6 +17,7 @@ from paxos_ray.embedding.ownership import Ownership
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.machines import encode_close
 from paxos_ray.storage.owner import OWNER
+from paxos_ray.system import sync_to_disk
 
 CLIENTS = f"{OWNER}.clients"
 """The file that lists client sessions, which do not fit in the owner's record."""
@@ -42,6 +43,7 @@ class RemoteSessions:
     def __init__(self, ownership: Ownership, server: EmbeddedServer) -> None:
         self._ownership = ownership
         self._server = server
+        self._is_synced = False
         still_open = self._open_sessions()
         self.of_commands = frozenset(ownership.predecessor.sessions)
         self._of_clients, self._workers = read_clients(ownership.directory)
@@ -53,9 +55,16 @@ class RemoteSessions:
         if self._id not in self._workers:
             workers = (*self._workers, self._id)[-_MAX_WORKERS:]
             with suppress(OSError):
-                write_clients(self._ownership.directory, ClientRecord(self._of_clients, workers))
+                self._write(ClientRecord(self._of_clients, workers))
                 self._workers = workers
         return self._workers
+
+    def sync_from_now_on(self) -> None:
+        """Prepare for a gateway, whose clients outlive a reboot of this machine."""
+        if self._server.settings.storage_sync and not self._is_synced:
+            self._is_synced = True
+            with suppress(OSError):
+                self._write(ClientRecord(self._of_clients, self._workers))
 
     def add(self, name: Position, is_client: bool) -> None:
         """Record a new client or command session."""
@@ -84,7 +93,10 @@ class RemoteSessions:
         if of_clients != self._of_clients:
             self._of_clients = of_clients
             with suppress(OSError):  # at worst, the next owner ends a session
-                write_clients(self._ownership.directory, ClientRecord(of_clients, self._workers))
+                self._write(ClientRecord(of_clients, self._workers))
+
+    def _write(self, record: ClientRecord) -> None:
+        write_clients(self._ownership.directory, record, self._is_synced)
 
 
 def read_clients(directory: Path) -> ClientRecord:
@@ -97,10 +109,14 @@ def read_clients(directory: Path) -> ClientRecord:
         return ClientRecord()
 
 
-def write_clients(directory: Path, record: ClientRecord) -> None:
-    """Replace the file atomically. It needs no fsync, since no client survives a reboot."""
+def write_clients(directory: Path, record: ClientRecord, is_synced: bool = False) -> None:
+    """Replace the file atomically, and with `is_synced` also durably."""
     fields = {"format": FORMAT, "sessions": sorted(record.sessions), "workers": record.workers}
     draft = directory / f"{CLIENTS}.new"
     draft.touch(0o600)
     draft.write_text(json.dumps(fields) + "\n")
+    if is_synced:
+        sync_to_disk(draft)
     draft.replace(directory / CLIENTS)
+    if is_synced:
+        sync_to_disk(directory)

@@ -12,7 +12,7 @@ import pytest
 import paxos_ray
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.client.outages import outages
-from paxos_ray.embedding.remote_sessions import read_clients
+from paxos_ray.embedding.remote_sessions import CLIENTS, read_clients
 from tests.embedding.clients.shop import Shop
 from tests.released.installed import unpacked
 from tests.support.gateways import SECRET
@@ -124,3 +124,27 @@ def test_a_worker_of_the_previous_release_is_not_served(tmp_path, gateways):
         shop.await_note("up")
         with pytest.raises(paxos_ray.NoQuorum, match=r"0\.16\.0, which cannot serve a gateway"):
             shop.attach(timeout_s=0).objects()
+
+
+def test_a_client_outlives_a_power_cut_of_its_worker(tmp_path, gateways):
+    """Only the synced version of the worker's record of its clients survives."""
+    source = """
+        import shutil
+
+        def fsync(file, real=os.fsync):
+            real(file)
+            if {clients!r} in (path := os.path.realpath(f"/dev/fd/{{file}}")):
+                shutil.copy(path, "synced")
+
+        os.fsync = fsync
+        paxos_ray.embed("shop", storage="state").serve_forever()
+    """
+    with Shop(tmp_path, gateways) as shop:
+        (tmp_path / "synced").touch()
+        shop.worker = shop.run(source.format(clients=CLIENTS))
+        lock = shop.attach().lock("till")
+        token = lock.acquire(timeout_s=SOON_S)
+        shop.stop_worker(signal.SIGKILL)
+        (tmp_path / "synced").replace(tmp_path / "state/shop" / CLIENTS)
+        shop.start_worker()
+        lock.renew(token, timeout_s=SOON_S)
