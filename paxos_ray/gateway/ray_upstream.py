@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any
 
 from ray.exceptions import RayError
@@ -43,7 +44,7 @@ from paxos_ray.wire.signing import NO_SECRET, Credentials
 CHECK_INTERVAL_S = 1.0
 
 UNREACHABLE_AFTER_S = 6.0
-"""How long both relays can be silent before the gateway sends its clients to other gateways."""
+"""How long no call can succeed before the gateway sends its clients to other gateways."""
 
 _NODE_CHECK_INTERVAL_S = 3.0
 _EMPTY_READ = seal((NOTHING, 0.0, 0, seal([])))  # see `ReplicaReads`
@@ -59,6 +60,7 @@ class RayUpstream(Upstream):
         super().__init__(name)
         self._credentials = credentials
         self._channel: RayChannel | None = None
+        self._takes_clients = False
         self._known: set[str] = set()  # the citizens and hosts that have responded
 
     @override
@@ -84,7 +86,7 @@ class RayUpstream(Upstream):
 
     @override
     async def open_channel(self) -> Channel:
-        if self._channel is None or self.problem is not None:
+        if self._channel is None or not self._takes_clients:
             raise ProcessLost(self.problem)
         return self._channel
 
@@ -112,6 +114,7 @@ class RayUpstream(Upstream):
             raise await channel.ended
         finally:
             self._channel = None
+            self._takes_clients = False
             set_outcome(channel.closed, None, None)
             for task in tasks:
                 task.cancel()
@@ -120,6 +123,7 @@ class RayUpstream(Upstream):
         loop = asyncio.get_running_loop()
         has_level = False  # clients assume `OLDEST_SERVED`. See `client.level_gate`
         progressed_at = loop.time()
+        dismissed_at = -inf
         while True:
             answer, progress = await asyncio.gather(
                 _result(channel, Request("read", (seal([ALL_SUMMARIES]),))),
@@ -133,12 +137,19 @@ class RayUpstream(Upstream):
                 progressed_at = loop.time()
                 self._meet_citizens(channel, progress)
             silent_s = loop.time() - max(progressed_at, channel.relay.answered_at)
-            if has_level and silent_s < UNREACHABLE_AFTER_S:
+            self._takes_clients = has_level and silent_s < UNREACHABLE_AFTER_S
+            if not self._takes_clients:
+                self._report(f"island {self.name!r} is not responding")
+                _dismiss_clients(channel)
+            elif loop.time() - channel.relay.succeeded_at < UNREACHABLE_AFTER_S:
                 self._report(None)
             else:
-                self._report(f"island {self.name!r} is not responding")
-                set_outcome(channel.closed, None, None)
-                channel.closed = loop.create_future()
+                # This may be the minority's side of a partition. If no other gateway is better off,
+                # the clients come back, so that they still receive `NoQuorum`.
+                self._report(f"a majority of island {self.name!r} cannot be reached from here")
+                if loop.time() - dismissed_at >= UNREACHABLE_AFTER_S:
+                    dismissed_at = loop.time()
+                    _dismiss_clients(channel)
             await asyncio.sleep(CHECK_INTERVAL_S)
 
     def _meet_hosts(self, channel: RayChannel, summaries: Any) -> None:
@@ -182,6 +193,12 @@ async def _watch_node() -> None:
                 f"this gateway's Ray node has stopped ({error}): start the gateway again once the "
                 "node has rejoined the cluster"
             ) from None
+
+
+def _dismiss_clients(channel: Channel) -> None:
+    """Close the current connections. Their clients try the other gateways first."""
+    set_outcome(channel.closed, None, None)
+    channel.closed = asyncio.get_running_loop().create_future()
 
 
 async def _result(channel: Channel, request: Request) -> Any:

@@ -40,6 +40,8 @@ class RelayCalls:
         self._loop = asyncio.get_running_loop()
         self.answered_at = self._loop.time()
         """When a relay last responded, even if only with an error."""
+        self.succeeded_at = self.answered_at
+        """When a call last succeeded, which takes a majority."""
         self._link = link
         self._on_end = on_end
         self._calls: dict[int, _Call] = {}
@@ -67,6 +69,8 @@ class RelayCalls:
         def answered(result: Any, error: Exception | None) -> None:
             if not isinstance(error, CallFailed):
                 self.answered_at = self._loop.time()
+            if error is None:
+                self.succeeded_at = self.answered_at
             if self._calls.pop(number, None) is None:
                 return
             if error is not None:
