@@ -13,6 +13,7 @@ GATEWAY_SCHEME = "paxos-ray://"
 GATEWAY_PORT = 7450
 
 _NOT_A_FOLDER = re.compile(r"|auto|local|(?!file:)[\w+.-]+://.*|[^/]*:\d+", re.DOTALL)
+_LIKE_A_GATEWAY = re.compile(r"""[\s"']*(https?|paxos([-_]?ray)?):/""", re.IGNORECASE)
 _ENDPOINT = r"(?a)(?:\[([\da-f:.]+)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}\.?))(?::(\d{1,5}))?"
 _FORM = f"write {GATEWAY_SCHEME}HOST:PORT[,HOST:PORT], optionally with ?ca=FILE or ?tls=off"
 
@@ -69,6 +70,8 @@ def checked_address(address: object, storage: object) -> str:
         raise InvalidArgument(
             f"address must be a gateway's URL, a folder or a running Ray cluster, not {address!r}"
         )
+    if _LIKE_A_GATEWAY.match(address) and not is_gateway(address):
+        raise InvalidArgument(f"address is not a gateway's URL: {_FORM}, without spaces or quotes")
     return address
 
 

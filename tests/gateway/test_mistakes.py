@@ -169,3 +169,19 @@ def test_a_call_that_is_too_large_does_not_block_the_session(served, monkeypatch
         notes.put("a", bytes(20_000))
     notes.put("a", bytes(9_000))
     assert served.attach().backlog.calls == 0
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "https://a:1",
+        "paxos://a",
+        "paxos_ray://a",
+        "paxos-ray:/a",
+        " paxos-ray://a",
+        '"paxos-ray://a"',
+    ],
+)
+def test_a_mistyped_url_is_not_taken_for_a_ray_cluster_or_a_folder(address):
+    with pytest.raises(paxos_ray.InvalidArgument, match="write paxos-ray://HOST:PORT"):
+        paxos_ray.attach("shop", address=address)

@@ -133,4 +133,6 @@ def _tls_context(
 def _announce(listener: socket.socket, uses_tls: bool) -> None:
     ip, port, *_ = listener.getsockname()
     print_line(GatewayAddress((Endpoint(ip, port),), uses_tls).url)
+    if uses_tls:
+        say("TLS is on. In their URL, clients must use a name that the certificate lists.")
     say("Press Ctrl-C to stop the gateway.")
