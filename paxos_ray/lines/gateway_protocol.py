@@ -1,4 +1,4 @@
-"""How a line to a gateway starts, and its limits. See "Gateway protocol" in `docs/formats.md`.
+"""How a line to a gateway starts, and its limits.
 
 The client puts a `Greeting` before the usual `handshake`, and the gateway puts a `Reception` before
 its reply. An ordinary line is just closed if anything is wrong, but people configure gateways and

@@ -275,7 +275,7 @@ AlarmKind = Literal[
     "upgrade_needed",
     "other",
 ]
-"""Users' monitoring depends on these, so they never change. docs/operations.md explains each."""
+"""Users' monitoring depends on these, so they never change. The manual explains each."""
 
 
 class Alarm(NamedTuple):

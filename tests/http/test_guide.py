@@ -202,7 +202,7 @@ def test_a_webhook_that_is_resent_behind_an_approval(
 def test_the_command_needs_a_token(
     listen: str, token: str | None, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
-    monkeypatch.setattr("paxos_ray.cli.commands.http._bind", None)
+    monkeypatch.setattr("paxos_ray.cli.commands.http.bind", None)
     monkeypatch.delenv("PAXOS_RAY_HTTP_TOKEN", raising=False)
     if token is not None:
         monkeypatch.setenv("PAXOS_RAY_HTTP_TOKEN", token)

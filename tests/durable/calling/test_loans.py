@@ -21,7 +21,7 @@ RUN = large_values.RunName("group", "sa", "run")
 def world(monkeypatch):
     """Has a mock for each function with which the module waits, or reaches the voters."""
     world = Mock()
-    for name in ("time", "fetch", "is_lost", "send", "is_stored", "call_store"):
+    for name in ("blocking", "fetch", "is_lost", "send", "is_stored", "call_store"):
         monkeypatch.setattr(large_values, name, getattr(world, name))
     monkeypatch.setattr(large_values, "shared_loop", lambda: world.loop)
     world.client.closed_by = None
@@ -57,7 +57,7 @@ def test_a_missing_value_is_awaited_until_the_client_closes(
     monkeypatch.setattr(large_values, "PATIENCE_S", patience_s)
     world.fetch.side_effect = [None, None]
     world.is_lost.return_value = is_lost
-    world.time.sleep = close
+    world.blocking.sleep = close
     with pytest.raises(KeyError):
         large_values.read(world.client, CONTENT)
 
@@ -71,7 +71,7 @@ def test_it_is_lost_when_the_voters_say_so_after_a_while(world, monkeypatch):
 
 def test_only_patient_work_outlasts_an_outage(world):
     work = Mock(side_effect=[TimedOut(""), OutcomeUnknown(""), 7, TimedOut("")])
-    assert (large_values.with_patience(work), world.time.sleep.call_count) == (7, 2)
+    assert (large_values.with_patience(work), world.blocking.sleep.call_count) == (7, 2)
     with pytest.raises(TimedOut):
         large_values.with_patience(work, is_patient=False)
 
@@ -85,7 +85,7 @@ def test_a_value_is_sent_until_the_voters_have_it_after_it_got_its_key(world, ca
     world.send.side_effect = send
     world.is_stored.side_effect = [False, True]
     loan = Loan(world.client, b"value", "it")
-    assert (world.time.sleep.call_count, world.client.read.call_count) == (3, 2)
+    assert (world.blocking.sleep.call_count, world.client.read.call_count) == (3, 2)
     assert [line.count(": no room") for line in caplog.messages] == [1]
     _, method, (_, reference, _, is_ephemeral) = world.client.write.call_args.args[0]
     assert (method, reference, is_ephemeral) == ("map.put", loan.content.reference, True)

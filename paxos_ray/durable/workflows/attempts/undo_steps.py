@@ -38,7 +38,7 @@ class UndoSteps:
         self.callees: dict[str, list[Callees]] = {}
         """The callees of attempts that ended without a result, by step."""
         self.foreign_callees: dict[str, list[ForeignCallees]] = {}
-        """Those attempts' callees on other islands."""
+        """The callees on other islands of attempts that ended without a result, by step."""
         self.unrecorded: list[tuple[str, ...]] = []
         """The callees to record in the next `Entry.callees`."""
 
