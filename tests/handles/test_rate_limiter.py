@@ -79,7 +79,7 @@ def test_waiters_are_served_in_order(island: Any, tokens: RateLimiter, threads: 
 
 def test_the_rate_is_configured_like_a_semaphores_permits(island: Any, tokens: Any) -> None:
     assert island.rate_limiter("llm", 10, period_s=timedelta(minutes=1)).limit() == (10, 60)
-    with pytest.raises(ConfiguredOtherwise, match="10 per 60 s, not 10 per 1 s: .*call resize"):
+    with pytest.raises(ConfiguredOtherwise, match=r"10 per 60 s, not 10 per 1 s: .*call resize"):
         island.rate_limiter("llm", 10, period_s=1)
     assert tokens.resize(20, period_s=timedelta(days=1)) == (10, 60)
     assert island.rate_limiter("llm").limit() == (20, 86_400)
