@@ -103,7 +103,7 @@ def test_from_launch_to_shutdown(
     assert all(name in [island["name"] for island in each["islands"]()] for each in served)
     assert program_at("ui", f"{name}-not").code == 4
     refreshes = program_at("top", name, "--count", "2", "--interval", "0.1").out
-    assert refreshes.count("leads government") == 2 and refreshes.count("leader") == 2
+    assert refreshes.count("leads government") == 2 and refreshes.split().count("leader") == 2
     ran = program_at("status", name)
     assert ran.code == 0
     assert "leader" in ran.out
