@@ -38,6 +38,7 @@ NOT_RUN = {
     "http": "it serves until Ctrl-C; tests/http/test_guide.py",
     "runs check": "it needs the reader's module; tests/cli/commands/test_run_check.py",
     "status .*--wait-safe": "it needs three nodes; tests/cli/commands/test_wait_safe.py",
+    r".*(\bgateway shop|paxos-ray://)": "it starts or needs a gateway; tests/gateway",
     "scale shop n": "n stands for a number",
 }
 """Patterns for the beginning of a command, with the reason and any test of a similar command."""
@@ -146,6 +147,7 @@ def prepare(name: str, words: list[str]) -> None:
         paxos_ray.launch("shop", progress=False)
     if name == "call":
         paxos_ray.attach("shop").deploy("inventory", Inventory, "rope", each=5)
+        paxos_ray.attach("shop").rate_limiter("llm", 90_000, period_s=60)
     if name == "actors items":
         paxos_ray.attach("shop").actors("diaries", Diary, hosts=1, progress=False)["ann"].open()
     if name.startswith("runs") or "--create" in words:
