@@ -86,6 +86,13 @@ def produce(name):
     island.counter(name).increment()
 
 
+def kill_unfinished(tasks):
+    """Ray can abort the driver if a task that has just finished is cancelled."""
+    _, unfinished = ray.wait(tasks, num_returns=len(tasks), timeout=0)
+    for task in unfinished:
+        ray.cancel(task, force=True)
+
+
 def start_waiting(island, wait, name, count):
     tasks = [wait_in.remote(wait, name) for _ in range(count)]
     until(lambda: island.counter(f"{name} started").value() == count)
@@ -99,8 +106,7 @@ def test_waiting_tasks_let_their_producer_start(island, wait):
         ray.get(produce.remote(wait.__name__), timeout=SOON_S)
         assert ray.get(consumers, timeout=SOON_S) == [1, 1]
     finally:
-        for consumer in consumers:
-            ray.cancel(consumer, force=True)
+        kill_unfinished(consumers)
 
 
 class Approval:
@@ -127,8 +133,7 @@ def test_tasks_that_wait_for_a_run_lend_their_cpus_and_can_be_cancelled(island):
             with pytest.raises(TaskCancelledError):
                 ray.get(task, timeout=SOON_S)
     finally:
-        for task in tasks:
-            ray.cancel(task, force=True)
+        kill_unfinished(tasks)
 
 
 def test_tasks_of_different_sizes_lend_the_whole_node(island):
@@ -141,8 +146,7 @@ def test_tasks_of_different_sizes_lend_the_whole_node(island):
         ray.get(produce.remote("sizes"), timeout=SOON_S)
         assert ray.get([small, large], timeout=SOON_S) == [1, 1]
     finally:
-        for task in small, large:
-            ray.cancel(task, force=True)
+        kill_unfinished([small, large])
 
 
 @ray.remote(num_cpus=2 * HALF)
@@ -164,8 +168,7 @@ def test_the_subtask_of_a_lock_holder_starts_while_other_tasks_wait(island):
     try:
         assert ray.get(tasks, timeout=SOON_S) == [1, 1]
     finally:
-        for task in tasks:
-            ray.cancel(task, force=True)
+        kill_unfinished(tasks)
 
 
 @ray.remote
