@@ -163,7 +163,7 @@ class _QuotaSpec(RequestSpec[None]):
         return status
 
     def timeout_error(self, answer: tuple[Any, ...]) -> Steps[TimedOut]:
-        delay_ms = answer[2] if answer else None
+        _, _, delay_ms = answer or (False, None, None)
         if delay_ms is None:
             delay_ms = yield from ask(self._estimate, self._amount, self._key)
         delay_s = delay_ms / 1000

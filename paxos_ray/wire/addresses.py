@@ -14,7 +14,8 @@ GATEWAY_PORT = 7450
 
 _NOT_A_FOLDER = re.compile(r"|auto|local|(?!file:)[\w+.-]+://.*|[^/]*:\d+", re.DOTALL)
 _LIKE_A_GATEWAY = re.compile(r"""[\s"']*(https?|paxos([-_]?ray)?):/""", re.IGNORECASE)
-_ENDPOINT = r"(?a)(?:\[([\da-f:.]+)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}\.?))(?::(\d{1,5}))?"
+_HOST = r"\[(?P<ipv6>[\da-f:.]+)\]|(?P<name>(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?)"
+_ENDPOINT = rf"(?a)(?:{_HOST})(?::(?P<port>\d{{1,5}}))?"
 _FORM = f"write {GATEWAY_SCHEME}HOST:PORT[,HOST:PORT], optionally with ?ca=FILE or ?tls=off"
 
 
@@ -92,7 +93,7 @@ def parse_gateway(url: str) -> GatewayAddress:
 
 def _parse_endpoint(text: str) -> Endpoint:
     match = re.fullmatch(_ENDPOINT, text)
-    port = 0 if match is None else int(match[3] or GATEWAY_PORT)
+    port = 0 if match is None else int(match["port"] or GATEWAY_PORT)
     if match is None or not 0 < port < 1 << 16:
         raise InvalidArgument(f"{text!r} is not a gateway's host and port: {_FORM}")
-    return Endpoint(match[1] or match[2], port)
+    return Endpoint(match["ipv6"] or match["name"], port)

@@ -230,7 +230,7 @@ class GuideIsland:
         return result
 
     def _check(self, node: Any) -> None:
-        """Check the node's log and state against those of all other nodes, past and present."""
+        """Check the node's log and state against all other nodes, past and present."""
         legislator = node.legislator
         if legislator.government is not None:
             self._released[legislator.id] = legislator.inspect()

@@ -61,7 +61,7 @@ class Drill:
         os.kill(status.citizens[0].pid, signal.SIGKILL)
 
     def kill_head(self):
-        """While the head is down, one gateway is killed too, and the web servers start anew."""
+        """While the head is down, one gateway is killed too, and the web servers restart."""
         self.cluster.client(HEAD).call(work.await_status, "shop")
         self.cluster.kill(HEAD)
         self.site.await_orders(8)

@@ -72,7 +72,7 @@ def gateway(
     Run this on a node of the Ray cluster. If --address is a directory, run it next to the worker
     that embeds the island there. The gateway can start before the island.
 
-    Whoever has the secret can run code on the island's machines. The secret comes from
+    A client with the secret can run code on the island's machines. The secret comes from
     `paxos-ray --secret-file FILE` or PAXOS_RAY_SECRET. It must be the island's, if it has one.
 
     Listening on a non-loopback address requires --certificate or --no-tls. The same port answers
