@@ -18,6 +18,7 @@ from paxos_ray import real_time
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.live_iterator import LONG_S
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
 from paxos_ray.machines.errors import NotHeld
@@ -79,7 +80,9 @@ class Lease(NamedTuple):
     @classmethod
     def starting_now(cls, lease_ms: int | None) -> Lease:
         """Return the lease of a call that is about to be sent."""
-        return cls(real_time.monotonic(), inf if lease_ms is None else lease_ms / 1_000)
+        if lease_ms is None or lease_ms >= 1_000 * LONG_S:  # it may not even fit in a float
+            return cls(real_time.monotonic(), inf)
+        return cls(real_time.monotonic(), lease_ms / 1_000)
 
     def left_s(self, fraction: float) -> float:
         """Return the time until this fraction of the lease has passed."""
