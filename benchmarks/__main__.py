@@ -356,15 +356,18 @@ def dead_holders(json: Json = None, kills: int = 5) -> None:
 
 
 @app.command()
-def engines(json: Json = None, rounds: int = 3) -> None:
+def engines(json: Json = None, rounds: int = 3, keep_s: float = 60) -> None:
     """Compare workflow latency and throughput with Temporal and with DBOS on PostgreSQL.
+
+    Throughput is measured while runs expire as fast as they start, after `--keep-s` seconds. Needs
+    an otherwise idle machine, and takes about ten minutes per round.
 
     Uses the working directory's disk, and skips engines that are not installed. To include both,
     install the Temporal CLI, `apt-get install postgresql` and `pip install temporalio dbos`."""
     from benchmarks.engines.compare import measure
 
     console = Console(file=sys.stdout)  # keeps printing while Ray's output is hidden
-    _finish(measure(console, rounds), console, json)
+    _finish(measure(console, rounds, keep_s), console, json)
 
 
 @app.command()

@@ -10,6 +10,7 @@ import asyncio
 import shutil
 from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
+from functools import cache, partial
 from importlib import import_module
 from importlib.metadata import version
 from importlib.util import find_spec
@@ -18,6 +19,7 @@ from secrets import token_hex
 from subprocess import check_output
 from typing import Any
 
+from benchmarks.engines.engine import Engine, with_coroutines
 from benchmarks.peers.system import HOST, PATIENCE_S, Server, free_ports, wait_for
 
 INSTALL = "pip install temporalio, and put the Temporal CLI on the PATH"
@@ -36,13 +38,23 @@ def versions() -> str:
     return f"{cli}, SDK {version('temporalio')}"
 
 
+def start(stack: ExitStack, directory: Path, _keep_s: float, local: bool) -> Engine:
+    """Start Temporal with regular or `local` activities.
+
+    Its shortest retention period is longer than the benchmark, so nothing expires.
+    """
+    runner = stack.enter_context(asyncio.Runner())
+    server = Temporal(stack, directory, runner)
+    return Engine(with_coroutines(runner, partial(server.run, local=local)))
+
+
 async def echo(number: int) -> int:
     """The activity."""
     return number
 
 
 class Chain:
-    """The workflow. `Temporal` applies the decorators, because the SDK may not be installed."""
+    """The workflow. `_decorate` applies the decorators, because the SDK may not be installed."""
 
     async def run(self, steps: int, local: bool) -> None:
         """Execute `steps` activities sequentially."""
@@ -83,15 +95,23 @@ class Temporal:
         )
 
     async def _start_worker(self, stack: AsyncExitStack) -> None:
-        workflow = import_module("temporalio.workflow")
-        workflow.run(Chain.run)
+        _decorate()
         worker = import_module("temporalio.worker").Worker(
             self._client,
             task_queue=_TASK_QUEUE,
-            workflows=[workflow.defn(sandboxed=False)(Chain)],
-            activities=[import_module("temporalio.activity").defn(echo)],
+            workflows=[Chain],
+            activities=[echo],
         )
         await stack.enter_async_context(worker)
+
+
+@cache
+def _decorate() -> None:
+    """Declare the workflow and the activity, which the SDK allows only once."""
+    workflow = import_module("temporalio.workflow")
+    workflow.run(Chain.run)
+    workflow.defn(sandboxed=False)(Chain)
+    import_module("temporalio.activity").defn(echo)
 
 
 async def _connect(port: int) -> Any:
