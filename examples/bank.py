@@ -43,11 +43,18 @@ class Account:
         self.sent = DurableDict[str, tuple[str, int]]()  # for reconciling after a restore
         self.received = DurableDict[str, tuple[str, int]]()
 
-    def transfer(self, to: str, amount: int) -> str:
-        """Debit the account and return the transfer's ID. The money arrives later."""
+    def transfer(self, reference: str, to: str, amount: int) -> str:
+        """Debit the account and return the transfer's ID. The money arrives later.
+
+        The caller chooses the `reference`, so a repeat is recognized even after a restore.
+        """
+        id = f"{self.key}/{reference}"
+        if id in self.sent:
+            if self.sent[id] != (to, amount):
+                raise ValueError(f"the reference {reference} was used for another transfer")
+            return id
         if not 0 < amount <= self.balance:
             raise ValueError(f"cannot transfer {amount} from a balance of {self.balance}")
-        id = context().call_id
         self.balance -= amount
         self.sent[id] = to, amount
         if tenant_of(to) == tenant_of(self.key):
@@ -109,7 +116,8 @@ def main() -> None:
     responses = []
     for number in range(TRANSFERS):
         payer, to = random.sample(range(len(keys)), 2)
-        responses.append(accounts[payer].transfer.remote(keys[to], random.randint(1, 5)))
+        amount = random.randint(1, 5)
+        responses.append(accounts[payer].transfer.remote(f"order {number}", keys[to], amount))
         if number == TRANSFERS // 2:
             responses[0].result()
             for island in islands:

@@ -21,21 +21,37 @@ def bank():
 
 @pytest.mark.parametrize("to", ["acme/bob", "bolt/bob", "core/bob"])
 def test_a_transfer_arrives_and_a_late_retry_is_harmless(bank, caplog, to):
-    id = bank.account("acme/ann").transfer(to, 10)
+    id = bank.account("acme/ann").transfer("rent", to, 10)
     bank.east.advance(0)
     assert bank.account(to).statement() == (1_010, [id])
     for island in (bank.east, bank.west):
         island.advance(timedelta(days=8))  # longer than any idempotency key
     bank.credit(id, "acme/ann", to, 10)
+    assert bank.account("acme/ann").transfer("rent", to, 10) == id
+    bank.east.advance(0)
     assert bank.account(to).statement() == (1_010, [id])
     assert bank.account("acme/ann").statement() == (990, [])
     assert list(bank.east.actors("transfers")) == []
     assert not caplog.messages
 
 
+def test_payers_may_choose_the_same_reference(bank):
+    for payer in ("acme/ann", "bolt/ann"):
+        bank.account(payer).transfer("rent", "core/bob", 10)
+    bank.east.advance(0)
+    balance, _ = bank.account("core/bob").statement()
+    assert balance == 1_020
+
+
+def test_a_reference_cannot_be_reused_for_another_transfer(bank):
+    bank.account("acme/ann").transfer("rent", "core/bob", 10)
+    with pytest.raises(ValueError, match="was used for another transfer"):
+        bank.account("acme/ann").transfer("rent", "core/bob", 20)
+
+
 def test_an_account_exists_only_on_its_own_island(bank):
     with pytest.raises(ValueError, match="belongs on another island"):
-        bank.east.actors("accounts")["core/ann"].transfer("core/bob", 1)
+        bank.east.actors("accounts")["core/ann"].transfer("rent", "core/bob", 1)
 
 
 @pytest.mark.parametrize(
@@ -43,5 +59,5 @@ def test_an_account_exists_only_on_its_own_island(bank):
 )
 def test_an_invalid_transfer_changes_nothing(bank, to, amount):
     with pytest.raises(ValueError, match=r"unknown tenant|cannot transfer"):
-        bank.account("acme/ann").transfer(to, amount)
+        bank.account("acme/ann").transfer("rent", to, amount)
     assert bank.account("acme/ann").statement() == (1_000, [])

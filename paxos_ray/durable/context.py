@@ -494,8 +494,8 @@ class ActorContext(CallingContext):
         if not self._may_send_to(message.island):
             raise InvalidArgument(
                 f"a message to island {message.island} cannot be part of a commit on island "
-                f"{self._group.island_id}: call its method, with context().call_id as "
-                "idempotency key"
+                f"{self._group.island_id}: call the method in a workflow step, and have it "
+                "ignore repeats"
             )
         row = SentRow(0, *message.operation, message.delay_ms, message.size)
         if not SENT.fits([tuple(row)]):  # the store would reject the whole commit

@@ -42,7 +42,8 @@ def expired_key_warning(step: str, island: IslandId) -> str:
     return (
         f"the step {step} is running again and calls the island {island}, which keeps a step's "
         "automatic idempotency keys for only a day, so the call may be applied twice. Have the "
-        "receiver record an ID and ignore repeats, and also pass that ID as idempotency_key"
+        "receiver record an ID and ignore repeats. Once it does, pass that ID as idempotency_key "
+        "to turn off this warning"
     )
 
 
