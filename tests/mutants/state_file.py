@@ -48,7 +48,7 @@ def cache_outlives_a_change(patch: pytest.MonkeyPatch) -> None:
 @mutant(SAME_STATE, run=stored)
 def unwritten_changes_not_read(patch: pytest.MonkeyPatch) -> None:
     """Same state anywhere: a range read omits changes that are still being written."""
-    plant(patch, StoredRows, "_items", "[self._recent, *self._unwritten]", "[self._recent]")
+    plant(patch, StoredRows, "_items", ", *self._unwritten]", "]")
 
 
 @mutant(SAME_STATE, run=with_late_activations(stored))

@@ -621,10 +621,18 @@ class Replica:
             place = self.applied, self.last_stamp, batch.session, first
             context = Context(*place, None, events, self.level, operations, fresh, self.clock)
             context.may_grow = not self._objects.messages.quota.is_full
+            if len(operations) > 1 and self.is_in_file:
+                self._prefetch(operations)
             self._objects.perform(operations, context, fresh)
             session.keep(fresh)
             replies += fresh
         return replies, len(fresh)
+
+    def _prefetch(self, operations: Sequence[Operation]) -> None:
+        """Prepare for a batch of starts, which usually all go to the same group."""
+        name, _, _ = operations[0]
+        if (store := self._objects.messages.stores.get(name)) is not None:
+            store.prefetch_starts(operations)
 
 
 def _check_code(operations: Sequence[Operation], python: str) -> None:

@@ -1,6 +1,7 @@
 """Rule "nothing scans": how many rows a replica with a state file reads, among many."""
 
 import pickle
+from itertools import islice
 
 import pytest
 
@@ -11,6 +12,7 @@ from paxos_ray.machines.actors.schema.item_rows import EVERYTHING
 from paxos_ray.machines.actors.schema.run_rows import SIGNAL_RUN, RunRecord, RunRow
 from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replica.retired_keys import RETIRED_PER_ENTRY
+from paxos_ray.machines.replies import ERROR, OK
 from paxos_ray.machines.stored.changes import DELETED
 from paxos_ray.machines.stored.rows import StoredRows
 from paxos_ray.machines.stored.tables import Outdated, StoredTables
@@ -52,9 +54,9 @@ class Twins:
         commit = "h-1", [(SLOT, epoch, self.commits)], *[[]] * 7
         assert self.store.change("commit_with_items", commit, list(items), list(runs))[0] == [SLOT]
 
-    def open(self, snapshot=None):
+    def open(self, snapshot=None, cache_bytes=0):
         self.file.rows_read = 0
-        self.tables = StoredTables(self.file, cache_bytes=0)
+        self.tables = StoredTables(self.file, cache_bytes)
         self.disk = Replica(stored=self.tables)
         self.disk.restore(snapshot or pickle.loads(b"".join(self.tables.head())))
 
@@ -235,6 +237,31 @@ def test_the_deleted_front_of_a_queue_is_not_read_again(monkeypatch):
         rows.pop(number)
     assert sum(skipped) < FEW * MANY
     assert file.rows_read < 2 * FEW * MANY
+
+
+def test_an_index_that_is_used_as_a_queue_reads_each_row_about_once():
+    file, _, rows = filled(MANY)
+    while rows:
+        oldest, _ = rows.first()
+        for number, _ in list(islice(rows.items(oldest), 5)):
+            rows.remove(number)
+    assert file.rows_read < 2 * MANY
+
+
+def test_the_starts_of_one_entry_share_their_reads(twins, monkeypatch):
+    twins.follow(monkeypatch)
+    reads = []
+    get = twins.file.get
+    monkeypatch.setattr(twins.file, "get", lambda *request: reads.append(request) or get(*request))
+    twins.open(cache_bytes=1 << 20)
+    starts = [(KEY, f"new {number}", "add", b"", b"", True) for number in range(FEW)]
+    invalid = [(), (None, None), (KEY, 1), ([], "id", "add", b"", b"", True)]
+    replies = twins.store.shop.send(
+        *((NAME, "actors.start_run", each) for each in starts + invalid)
+    )
+    assert [reply.status for reply in replies] == [OK] * FEW + [ERROR] * len(invalid)
+    assert len(reads) < FEW / 2
+    assert twins.disk.digest() == twins.memory.digest()
 
 
 def test_a_short_lived_row_is_never_written():

@@ -7,6 +7,7 @@ import random
 
 import pytest
 
+from paxos_ray.machines.stored import changes
 from paxos_ray.machines.stored.changes import Ranges
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.machines.values.digest import run_steps
@@ -82,6 +83,46 @@ def test_rows_are_a_dict_through_checkpoints_that_succeed_or_fail(cache_bytes):
         tables.read_all()
         assert not tables.is_in_file
         assert (dict(table().in_memory().items()), len(table())) == (model, len(model))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_an_index_is_a_dict_while_it_is_rarely_read_in_order(seed, monkeypatch):
+    """Unsorted changes and the read-ahead last only as long as no full read refreshes them."""
+    monkeypatch.setattr(changes, "PAGE", 8)
+    chance = random.Random(seed)
+    tables = StoredTables(SimulatedStateFile(), 1 << 20)
+    rows = tables.open("index")
+    model = {}
+    checkpoint = None
+    for value in range(1, 3_000):
+        key = chance.randrange(value // 5, value // 5 + 100)
+        action = chance.choices(
+            ["set", "pop", "take", "look", "discard", "checkpoint"], [50, 5, 25, 10, 0.5, 3]
+        )
+        match action:
+            case ["set"]:
+                assert rows.swap(key, value) == model.get(key)
+                model[key] = value
+            case ["pop"]:
+                assert rows.pop(key) == model.pop(key, None)
+            case ["take"] if model:
+                first = min(model)
+                assert rows.first() == (first, model.pop(first))
+                rows.remove(first)
+            case ["look"] if model:
+                expected = [row for row in sorted(model.items()) if row[0] < key]
+                assert list(rows.items(min(model), key)) == expected
+            case ["discard"]:
+                rows.discard(key, key + 10)
+                model = {each: model[each] for each in model if not key <= each < key + 10}
+            case ["checkpoint"] if checkpoint is None:
+                checkpoint = tables.freeze()
+            case ["checkpoint"]:
+                tables.write(checkpoint, [])
+                tables.finish(checkpoint)
+                checkpoint = None
+        assert rows.get(key) == model.get(key)
+    assert list(rows.items()) == sorted(model.items())
 
 
 def check(tables, rows, model):

@@ -11,7 +11,7 @@ Each option is a named field of `start_run`, implemented by one private method.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import filterfalse
 from typing import Any
 
@@ -53,7 +53,7 @@ from paxos_ray.machines.errors import (
     actor_erased,
 )
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.operations import is_same_call
+from paxos_ray.machines.operations import Operation, is_same_call
 from paxos_ray.machines.standard.method_spec import change, fields_since, since
 from paxos_ray.machines.values.argument_kinds import (
     BYTES,
@@ -141,6 +141,19 @@ class StartMethods(ParentLinks):
             self._announce_new_actor(context, name, method, number)
         _, id = name
         return (number, id) if joins else number
+
+    def prefetch_starts(self, operations: Sequence[Operation]) -> None:
+        """Read what an entry's starts will look up in one batch. They are not validated yet."""
+        names = [
+            arguments[:2]
+            for name, method, arguments in operations
+            if method == "actors.start_run"
+            and name == self.name
+            and (*map(type, arguments[:2]),) == (str, str)
+        ]
+        if len(names) > 1:
+            self._tables.runs.prefetch(names)
+            self._tables.states.prefetch(key for key, _ in names)
 
     def _join(
         self, context: Context, name: RunKey, method: str, digest: bytes, only_queued: bool
