@@ -151,9 +151,10 @@ def embedded(
 
 @app.command()
 def instructions(json: Json = None, runs: int = 50) -> None:
-    """Count CPU instructions per step in the host and the store, compared with 0.12.0.
+    """Count CPU instructions per step and per run, compared with earlier releases.
 
-    Executes `--runs` ten-step runs. Needs `apt-get install valgrind` and the Git history.
+    Profiles the host and the store during `--runs` ten-step runs, and a citizen while one-step runs
+    start and expire. Needs `apt-get install valgrind` and the Git history.
     """
     from benchmarks.instructions import measure
 

@@ -48,7 +48,7 @@ def _run_jobs(lockstep: Any, jobs: Any, keys: range) -> None:
     lockstep.settle()
 
 
-def _free_ended_runs() -> None:
+def free_ended_runs() -> None:
     """Do the work of the host thread that `lockstep` omits, and collect garbage."""
     ended = activations._to_unwind()  # noqa: SLF001 - replaces that thread
     while not ended.empty():
@@ -56,7 +56,7 @@ def _free_ended_runs() -> None:
     gc.collect()
 
 
-def _begin_counting() -> None:
+def begin_counting() -> None:
     """Turn on instrumentation, which starts disabled because it is much slower."""
     command = ["vgdb", "--max-invoke-ms=0", f"--pid={os.getpid()}", "instrumentation", "on"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as vgdb:
@@ -71,7 +71,7 @@ def main(runs: int) -> None:
     lockstep = import_module("lockstep").Lockstep()
     jobs = lockstep.island.actors("jobs", Job, hosts=1)
     _run_jobs(lockstep, jobs, range(-WARM_UP_RUNS, 0))
-    _free_ended_runs()
+    free_ended_runs()
     gc.freeze()
     owners = []
 
@@ -84,9 +84,9 @@ def main(runs: int) -> None:
     for name in PARTIES:
         party = getattr(lockstep, name)
         party.work = partial(counted, name, party.work)
-    _begin_counting()
+    begin_counting()
     _run_jobs(lockstep, jobs, range(runs))
-    counted("host", _free_ended_runs)
+    counted("host", free_ended_runs)
     print(json.dumps(owners), flush=True)  # noqa: T201
     os._exit(0)  # a normal interpreter shutdown would be slow
 

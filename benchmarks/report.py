@@ -136,10 +136,13 @@ TARGETS = {
         Target("workflows.reference_host_mb", "host growth, 50 × 100 MB results", "MB", 100, True),
         Target("workflows.reference_replay", "their replay ÷ with small results", "×", 1.5, True),
         Target("workflows.large_put_over_files", "put 200 MB ÷ 3 synced files", "×", 1.5, True),
-        Target("engines.one_step_per_s_over_dbos", "steady runs per second ÷ DBOS", "×", 1.3, False),
+        Target(
+            "engines.one_step_per_s_over_dbos", "steady runs per second ÷ DBOS", "×", 1.3, False
+        ),
         Target("engines.one_step_processor_ms_over_dbos", "CPU per run ÷ DBOS", "×", 1, True),
         Target("instructions.host_over_0.12.0", "a step in the host ÷ 0.12.0", "×", 0.85, True),
         Target("instructions.store_over_0.12.0", "the same in the store", "×", 0.78, True),
+        Target("instructions.citizen_over_0.16.0", "a run in a citizen ÷ 0.16.0", "×", 0.67, True),
         Target("search.first_page_growth", "worst first page, many runs ÷ 10,000", "×", 1.5, True),
         Target("pinned.old_step_over_current", "a step on old code ÷ current", "×", 1.1, True),
         Target("pinned.processes", "processes, runs of 50 versions ÷ of one", "×", 1, True),

@@ -80,6 +80,14 @@ class Replay:
         gc.collect()
         gc.freeze()
         before = self._totals()
+        self.apply(entries)
+        costs = {name: total - before[name] for name, total in self._totals().items()}
+        runs = abs(costs.pop("runs"))
+        checkpoints = costs.pop("checkpoints")
+        return {name: cost / runs for name, cost in costs.items()} | {"checkpoints": checkpoints}
+
+    def apply(self, entries: Iterable[Entry]) -> None:
+        """Apply the entries, with checkpoints along the way and at the end."""
         log_bytes = 0
         for entry in entries:
             self._replica.apply(entry)
@@ -88,10 +96,10 @@ class Replay:
                 self._checkpoint()
                 log_bytes = 0
         self._checkpoint()
-        costs = {name: total - before[name] for name, total in self._totals().items()}
-        runs = abs(costs.pop("runs"))
-        checkpoints = costs.pop("checkpoints")
-        return {name: cost / runs for name, cost in costs.items()} | {"checkpoints": checkpoints}
+
+    def digest(self) -> str:
+        """Return the digest of the replica's state."""
+        return self._replica.digest()
 
     def expiring(self, runs: int) -> Iterator[Entry]:
         """Yield entries until the oldest `runs` runs have expired."""
