@@ -15,6 +15,7 @@ from paxos_ray import DurableDict, context, step
 
 ISLAND_OF = {"acme": "east", "bolt": "east", "core": "west"}  # add rows, but never change one
 OPENING_BALANCE = 1_000
+MAX_ID_LENGTH = 256  # the limit for an idempotency key
 TRANSFERS = 200
 
 
@@ -49,11 +50,16 @@ class Account:
         The caller chooses the `reference`, so a repeat is recognized even after a restore.
         """
         id = f"{self.key}/{reference}"
+        # Reject now what the receiver would ignore or reject, because the debit is final.
+        if "/" in reference:  # another payer could have the same ID
+            raise ValueError(f"the reference {reference} contains a slash")
+        if max(len(id), len(to)) > MAX_ID_LENGTH:
+            raise ValueError("the reference or an account's key is too long")
         if id in self.sent:
             if self.sent[id] != (to, amount):
                 raise ValueError(f"the reference {reference} was used for another transfer")
             return id
-        if not 0 < amount <= self.balance:
+        if not isinstance(amount, int) or not 0 < amount <= self.balance:
             raise ValueError(f"cannot transfer {amount} from a balance of {self.balance}")
         self.balance -= amount
         self.sent[id] = to, amount

@@ -55,9 +55,18 @@ def test_an_account_exists_only_on_its_own_island(bank):
 
 
 @pytest.mark.parametrize(
-    ("to", "amount"), [("nobody/bob", 1), ("core/bob", -1), ("core/bob", 1_001)]
+    ("reference", "to", "amount"),
+    [
+        ("rent", "nobody/bob", 1),
+        ("rent", "core/bob", -1),
+        ("rent", "core/bob", 1_001),
+        ("rent", "core/bob", 0.5),
+        ("x/rent", "core/bob", 1),  # the same ID as the reference "rent" of acme/ann/x
+        pytest.param("r" * 300, "core/bob", 1, id="too long for an idempotency key"),
+        pytest.param("rent", "core/" + "b" * 2_000, 1, id="too long for an actor key"),
+    ],
 )
-def test_an_invalid_transfer_changes_nothing(bank, to, amount):
-    with pytest.raises(ValueError, match=r"unknown tenant|cannot transfer"):
-        bank.account("acme/ann").transfer("rent", to, amount)
+def test_an_invalid_transfer_changes_nothing(bank, reference, to, amount):
+    with pytest.raises(ValueError, match=r"unknown tenant|cannot transfer|too long|slash"):
+        bank.account("acme/ann").transfer(reference, to, amount)
     assert bank.account("acme/ann").statement() == (1_000, [])
