@@ -54,6 +54,13 @@ def _step(_: Options) -> Turns:
         yield {"limited_ms": limited_ms, "free_ms": free_ms, "ratio": limited_ms / free_ms}
 
 
+def _use(options: Options) -> Turns:
+    jobs = _launch().actors("jobs", limits.Job, limits=limits.LIMITS)
+    yield {}
+    for trial in range(options.trials):
+        yield {"utilization": limits.use(jobs, Path(f"trace {trial}").resolve())}
+
+
 def _queued(options: Options) -> Turns:
     queue = limits.QueuedRuns(_launch())
     queue.add(limits.FEW + limits.SAMPLES // 2)
@@ -108,6 +115,7 @@ def _join(options: Options) -> Turns:
 
 PARTS: dict[str, Callable[[Options], Turns]] = {
     "step": _step,
+    "use": _use,
     "queued": _queued,
     "waiting": _waiting,
     "states": _states,
