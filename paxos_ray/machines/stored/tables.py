@@ -142,7 +142,7 @@ class StoredTables:
     # -- checkpoints --------------------------------------------------------------------------
 
     def freeze(self) -> Checkpoint:
-        """Start a checkpoint. This has no per-row cost unless several have failed."""
+        """Start a checkpoint. This handles few rows individually, unless several have failed."""
         self._last_frozen += 1
         self.cache.changed_bytes = 0
         tables = {name: (rows, rows.freeze()) for name, rows in self._tables.items()}
