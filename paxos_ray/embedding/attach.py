@@ -12,7 +12,7 @@ from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.addresses import checked_address, is_folder, is_gateway
-from paxos_ray.wire.errors import RayNotInitialised
+from paxos_ray.wire.errors import RayNotInitialised, UnknownIsland
 from paxos_ray.wire.signing import credentials_of
 
 
@@ -78,7 +78,7 @@ def attach(
 
     With a folder or a gateway, calls go to a test island instead for as long as one exists that has
     this name or is unnamed. Otherwise, `attach` falls back to the test island if Ray is not
-    connected.
+    connected, or if the test island has this name and no island on the cluster does.
     """
     name = native(name)
     credentials = credentials_of(name, secret)
@@ -106,6 +106,13 @@ def attach(
         stay_connected(address)
     try:
         return attach_on_ray(name, credentials)
+    except UnknownIsland:
+        from paxos_ray.transport.ray_calls import islands
+
+        # A test may use Ray for something else, or follow one that did.
+        if (namesake := stand_in_for(name)) is None or name in islands():
+            raise
+        return cast("Island", namesake)
     except RayNotInitialised as error:
         raise RayNotInitialised(
             f"{error}. If another process has embedded the island, pass its folder instead: "

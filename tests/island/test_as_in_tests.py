@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import Island, launch
+from paxos_ray import Island, UnknownIsland, attach, launch, testing
 from tests.testing.both import PROGRAMS
 
 pytestmark = pytest.mark.slow
@@ -23,3 +23,11 @@ def island(cluster: str) -> Iterator[Island]:
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.__name__)
 def test_a_program_works(island: Island, program: Callable[[Any], None]) -> None:
     program(island)
+
+
+def test_attach_finds_a_test_island_whose_name_the_cluster_lacks(island: Island) -> None:
+    with testing.island("only in tests") as local, testing.island(island.name) as namesake:
+        assert attach(local.name) is local
+        assert attach(island.name) is not namesake
+        with pytest.raises(UnknownIsland):
+            attach("nowhere")

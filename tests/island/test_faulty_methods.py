@@ -77,7 +77,7 @@ def test_the_status_names_a_method_that_does_not_return(island: Island, tmp_path
         status = await_status(island, lambda status: status.alarms)
     finally:
         (tmp_path / "go").touch()
-    assert status.alarms[0].startswith("Faulty.wait_for of 'waiting' has not returned for ")
+    assert status.alarms[0].startswith("method Faulty.wait_for of 'waiting' has not returned for ")
     stuck = {(each.stuck_object, each.stuck_method) for each in status.citizens if each.stuck_s}
     assert stuck == {("waiting", "Faulty.wait_for")}
     response.result(SOON_S)
