@@ -420,7 +420,7 @@ def short_runs(
 @app.command()
 def side_by_side(
     json: Json = None,
-    parts: str = "step,use,queued,waiting,states,join",
+    parts: str = "step,lone,use,queued,waiting,states,join",
     versions: str = "0.13.0",
     trials: int = 3,
     runs: int = 100_000,
@@ -432,6 +432,8 @@ def side_by_side(
     admission with `--runs` queued runs, as in `limits`. `waiting` times host failover with the same
     number of waiting runs, as in `workflows`. `states` measures write throughput for large states,
     as in `actors`. `join` measures a citizen's peak memory with `--gb` GB of state, as in `disk`.
+    `lone` times one-step runs with one caller, as in `engines`.
+
     Uses the working directory's disk, and needs the Git history.
     """
     from benchmarks.side_by_side.compare import measure

@@ -7,6 +7,7 @@ if no turns remain. Everything that this module imports must also work with rele
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import sys
@@ -14,7 +15,9 @@ import warnings
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from secrets import token_hex
 from statistics import median
+from time import perf_counter
 from typing import NamedTuple
 
 import paxos_ray
@@ -27,6 +30,8 @@ from benchmarks.disk.subject import Subject, seconds
 from benchmarks.size.memory import Memory, shared_mib
 
 Turns = Iterator[dict[str, float]]
+
+_LONE_RUNS = 200
 
 _STEP_TRIALS = 6
 """Few enough trials that their steps, plus a warm-up, stay below the rate limit."""
@@ -52,6 +57,21 @@ def _step(_: Options) -> Turns:
         before_ms, limited_ms, after_ms = (limits.step_ms(jobs, it) for it in (None, "both", None))
         free_ms = (before_ms + after_ms) / 2
         yield {"limited_ms": limited_ms, "free_ms": free_ms, "ratio": limited_ms / free_ms}
+
+
+def _lone(options: Options) -> Turns:
+    jobs = _launch().actors("jobs", workflows.Job)
+
+    async def run_ms() -> float:
+        began = perf_counter()
+        for _ in range(_LONE_RUNS):
+            await (await jobs[token_hex(16)].chain.start_async(1))
+        return 1e3 * (perf_counter() - began) / _LONE_RUNS
+
+    asyncio.run(run_ms())  # the hosts start, and the caller uses most slots for the first time
+    yield {}
+    for _ in range(options.trials):
+        yield {"run_ms": asyncio.run(run_ms())}
 
 
 def _use(options: Options) -> Turns:
@@ -115,6 +135,7 @@ def _join(options: Options) -> Turns:
 
 PARTS: dict[str, Callable[[Options], Turns]] = {
     "step": _step,
+    "lone": _lone,
     "use": _use,
     "queued": _queued,
     "waiting": _waiting,
