@@ -184,7 +184,7 @@ def test_what_cannot_be_sent_is_rejected(island: LocalIsland, workers: Actors[Wo
             inbox.ask(target)
     with paxos_ray.testing.island("other") as other:
         response = workers["a"].tell.remote(other.list("list"), "append", 1)
-        with pytest.raises(paxos_ray.InvalidArgument, match="call_id"):
+        with pytest.raises(paxos_ray.InvalidArgument, match="in a workflow step"):
             response.result()
     with pytest.raises(paxos_ray.TooLarge, match="messages and timers"):
         workers["a"].tell(workers["b"], "add", *[bytes(1 << 20)] * 5)
