@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from paxos_ray import real_time
+from paxos_ray.client import forks
 from paxos_ray.retry import Deadline
 
 T = TypeVar("T")
@@ -134,12 +135,19 @@ class Waker:
         self._work()
 
 
+def _pause_for_fork() -> None:
+    for loop, thread in _running:
+        if loop in _shared and thread is not threading.current_thread() and not _ending:
+            forks.pause(loop)
+
+
 def _forget_loops() -> None:
     """Discard the loops in a forked child, where no threads run them."""
     global _shared_lock
     _shared_lock = threading.RLock()
     _shared.clear()
     _running.clear()
+    forks.forget()
 
 
 def _end_loops() -> None:
@@ -154,5 +162,7 @@ def _end_loops() -> None:
         thread.join(deadline.left_s())
 
 
-os.register_at_fork(after_in_child=_forget_loops)
+os.register_at_fork(
+    before=_pause_for_fork, after_in_parent=forks.resume, after_in_child=_forget_loops
+)
 atexit.register(_end_loops)

@@ -7,7 +7,7 @@ import pickle
 import random
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -16,6 +16,7 @@ from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
+from paxos_ray.client.forks import delaying_forks
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.response import Response
 from paxos_ray.embedding.clients.client_proxy import ClientProxy, Target
@@ -137,8 +138,7 @@ class GatewayProxy(ClientProxy):
         async def resolve(endpoint: Endpoint) -> None:
             try:
                 async with asyncio.timeout(None if is_only else CONNECT_TIMEOUT_S):
-                    # The loop's own lookup needs an executor, which rejects work during exit.
-                    found = await in_thread(socket.getaddrinfo, *endpoint, 0, socket.SOCK_STREAM)
+                    found = await _look_up(endpoint)
             except OSError as error:
                 why = error.strerror or "the lookup timed out"
                 problems[f"the name {endpoint.host} cannot be resolved: {why}"] = None
@@ -187,3 +187,9 @@ class GatewayProxy(ClientProxy):
             raise InvalidArgument(
                 f"the certificates in {self._address.authority} cannot be read: {error.strerror}"
             ) from None
+
+
+async def _look_up(endpoint: Endpoint) -> Sequence[tuple[Any, ...]]:
+    # The loop's own lookup needs an executor, which rejects work during exit.
+    with delaying_forks():
+        return await in_thread(socket.getaddrinfo, *endpoint, 0, socket.SOCK_STREAM)
