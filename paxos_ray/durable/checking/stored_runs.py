@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING
 
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.machines.actors.calls import Store, StoreReader
@@ -21,6 +21,9 @@ from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
 from paxos_ray.machines.actors.schema.rows import plain_row
 from paxos_ray.machines.actors.schema.run_rows import ENDED, UNKNOWN_RUN, RunPage
 from paxos_ray.machines.errors import UnknownRun
+
+if TYPE_CHECKING:
+    from paxos_ray.machines.actors.schema.fetch_requests import FetchRequest
 
 
 @dataclass(slots=True)
@@ -58,7 +61,7 @@ class StoredRuns:
         """Read runs and the first pages of their journals, about 1 MiB per request."""
         keys = [encode_key(status.key) for status in statuses]
         epochs = self._epochs(sorted(set(map(slot_of, keys))))
-        requests: list[tuple[Any, ...]] = []
+        requests: list[FetchRequest] = []
         for key, status in zip(keys, statuses, strict=True):
             requests.append(("state and failure", key))
             requests.append(("journal and version", key, epochs[slot_of(key)], status.id, 0))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pickle
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
@@ -48,6 +48,9 @@ from paxos_ray.simulation.world.clock import VirtualClock
 from paxos_ray.simulation.world.monitor import Violation
 from paxos_ray.wire.errors import OutcomeUnknown
 
+if TYPE_CHECKING:
+    from paxos_ray.machines.actors.schema.fetch_requests import FetchRequest
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -84,7 +87,7 @@ class ActorIsland:
         """The contents of the collections in each state, if the actors have any."""
         # Unlike for host requests, the store prefetches no rows for this kind of request. This
         # matters to a `StoredTwin`, which consumes a random number on each file read.
-        self._states = [("state", key) for key in ledger.history]
+        self._states: list[FetchRequest] = [("state", key) for key in ledger.history]
         self.append(encode_raise(OLDEST_SERVED, ()))
         self.append(encode_clock(WALL_OFFSET_MS, bytes(SEED_BYTES)))
         self._session = Session(self)

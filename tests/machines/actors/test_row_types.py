@@ -45,6 +45,12 @@ MISTAKES = {
         wrong="parser_of(StartHints)(hints[1:])",
         error=r'"Plain\[StartHints\]" is not indexable',
     ),
+    "swapped fields of a fetch request": Mistake(
+        "paxos_ray/durable/checking/stored_runs.py",
+        right="epochs[slot_of(key)], status.id, 0",
+        wrong="status.id, epochs[slot_of(key)], 0",
+        error=r'to "append" .*str, str, int, int\]"; expected',
+    ),
     "swapped arguments of a survey": Mistake(
         "paxos_ray/island/island.py",
         right="survey(deadline, digests, limit_s,",

@@ -1,8 +1,8 @@
 """The query that hosts use to read the store.
 
-While one read is in flight, a host batches new requests for the next. Each request is a tuple that
-starts with its kind. The responses come back in the same order, as plain tuples whose fields are
-defined in `schema.answers`.
+While one read is in flight, a host batches new requests for the next. Each is a `FetchRequest`, a
+tuple that starts with its kind. The responses come back in the same order, as plain tuples whose
+fields are defined in `schema.answers`.
 
 A request for a run's journal or an actor's items includes the epoch in which the host owns the
 slot. In any other epoch it returns None, because another host may have changed those rows, which
@@ -11,8 +11,9 @@ would make the pages of one read inconsistent.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from sys import maxsize
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, ROW_BYTES, take
 from paxos_ray.machines.actors.methods.base import StoreBase
@@ -54,6 +55,9 @@ from paxos_ray.machines.values.argument_kinds import (
 )
 from paxos_ray.machines.values.paged_snapshot import Fields
 
+if TYPE_CHECKING:
+    from paxos_ray.machines.actors.schema.fetch_requests import FetchRequest
+
 
 class FetchMethods(StoreBase):
     """`ActorStore` mixin for host reads."""
@@ -61,7 +65,7 @@ class FetchMethods(StoreBase):
     __slots__ = ()
 
     @query(requests=list_of(TUPLE))
-    def fetch(self, requests: list[Fields]) -> list[Any]:
+    def fetch(self, requests: list[FetchRequest]) -> list[Any]:
         """Serve a host's requests in order until the responses reach `LOAD_BYTES`.
 
         `durable.host.store_client` has a method for each kind of request.
@@ -78,7 +82,7 @@ class FetchMethods(StoreBase):
                 break
         return answers
 
-    def _prefetch(self, requests: list[Fields]) -> None:
+    def _prefetch(self, requests: Sequence[Fields]) -> None:
         """Read the rows for many requests from the state file in one batch, for speed."""
         actors = []
         runs = []

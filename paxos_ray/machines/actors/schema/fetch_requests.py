@@ -1,0 +1,21 @@
+"""The requests that `ActorStore.fetch` serves. Only the type checker imports this module."""
+
+from __future__ import annotations
+
+from typing import Literal, TypeAlias
+
+from paxos_ray.machines.actors.schema.item_rows import PageRequest
+from paxos_ray.machines.actors.schema.rows import Plain
+
+FetchRequest: TypeAlias = (
+    tuple[Literal["state", "state and failure"], str]  # key
+    | tuple[Literal["journal and version"], str, int, str, int]  # key, epoch, run ID, first entry
+    | tuple[Literal["start"], str, int, str]  # key, epoch, run ID
+    | tuple[Literal["items"], str, int, Plain[PageRequest]]  # key, epoch, page
+    | tuple[Literal["epoch", "outdated"], int]  # slot
+    | tuple[Literal["start hints"]]
+    | tuple[Literal["replies"], str, int, int]  # caller, slot, the number to read after
+    | tuple[Literal["mail"], int, int]  # slot, the number to read after
+    | tuple[Literal["result or quota"], str]  # idempotency key
+    | tuple[Literal["view"], str]  # host
+)
