@@ -8,6 +8,7 @@ from collections.abc import Callable
 from paxos_ray.coordinator.health import Health, degrading_alarms_in, health_of
 from paxos_ray.coordinator.maintenance.failure_events import RUNS_FAILED, FailureEvents
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
+from paxos_ray.durable.status import status_of
 from paxos_ray.wire.events import IslandEvent, Severity, sentence
 from paxos_ray.wire.reports import IslandReport
 
@@ -101,9 +102,8 @@ class HealthEvents:
         if health == "healthy":
             if (recorded == health and not causes) or self._alarms:
                 return
-            is_due = report.progress.shaped and all(
-                e.severity == "info" or wall_time - e.time > CALM_S for e in causes
-            )
+            is_calm = all(e.severity == "info" or wall_time - e.time > CALM_S for e in causes)
+            is_due = report.progress.shaped and is_calm and not _lists_dead_host(report, causes)
         elif recorded == health or (health == "degraded" and report.starting_groups):
             return
         elif health == "down" and _has_just_regained_quorum(later, wall_time):
@@ -117,6 +117,13 @@ class HealthEvents:
             self._events.record(health, _SEVERITIES[health], f"The island is {health}. {reason}")
         elif health == "healthy" or now - self._health[1] < UNHEALTHY_AFTER_S:
             self._hurry()
+
+
+def _lists_dead_host(report: IslandReport, events: list[IslandEvent]) -> bool:
+    """Return whether the report is out of date. A host is listed until a write removes it."""
+    dead = {event.subject for event in events if event.kind == "host_died"}
+    groups = (status_of(name, summary) for name, summary in report.groups.items())
+    return bool(dead) and any(host.id in dead for group in groups for host in group.hosts)
 
 
 def _has_just_regained_quorum(events: list[IslandEvent], wall_time: float) -> bool:

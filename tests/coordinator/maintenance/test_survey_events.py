@@ -98,6 +98,13 @@ def test_an_alarm_is_raised_and_cleared_once_however_it_changes_or_flaps() -> No
     assert scene.show(report(), 20) == ["alarm_ended", "healthy"]
 
 
+def test_the_island_is_not_recorded_as_healthy_while_a_report_lists_a_dead_host() -> None:
+    died = IslandEvent(time.time() - 5, "host_died", "warning", "A host died.", subject="h-1")
+    scene = Scene(died)
+    assert scene.show(with_turn(1, 0, host="h-1"), 3) == []
+    assert scene.show(with_turn(1, 0, host="h-2"), 3) == ["healthy"]
+
+
 def with_failures(count: int) -> IslandReport:
     run = RunRecord("sann", "r", 1, "pay", b"", 0, 0, "failed", "ValueError: declined")
     failed = {"failures": count, "runs": {"failed": count}, "stuck": [tuple(run)]}
