@@ -6,6 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -73,6 +74,7 @@ class Order:
         child = await step(context().actors["child"].answer.start, folder)
         with suppress(paxos_ray.TimedOut):
             await step(child.ask, "charge", timeout_s=0)
+        await step(Path.touch, folder / "timed out")
         return await step.options(undo=True)(str, "charged")
 
     @paxos_ray.workflow
@@ -134,7 +136,6 @@ WAITS = {
     "gather": lambda orders, folder: paxos_ray.gather(orders["a"].place.remote(folder)).result()[0],
     "child": lambda orders, folder: orders["a"].call_child(folder),
     "asked child": lambda orders, folder: orders["a"].ask_child(folder),
-    "undo": lambda orders, folder: orders["a"].undo_request(folder),
     "followed child": lambda orders, folder: orders["a"].follow_child(folder),
     "same actor": wait_behind("a"),
     "max_runs": wait_behind("b"),
@@ -172,6 +173,38 @@ def interrupt(embed, tmp_path):
 def test_a_step_is_retried_for_a_wait_that_started_before_the_signal(interrupt, way):
     options = {"max_runs": 1} if way == "max_runs" else {}
     assert interrupt(WAITS[way], **options).result(SOON_S) == "charged"
+
+
+def undo_request(orders, folder):
+    return orders["a"].undo_request(folder)
+
+
+def test_a_step_is_retried_for_an_undo_that_waits_for_its_run(interrupt, tmp_path):
+    # A timeout after the signal would itself be held, as in the next test.
+    waiting = interrupt(undo_request, (tmp_path / "timed out").exists)
+    assert waiting.result(SOON_S) == "charged"
+
+
+def test_an_undo_starts_after_the_hold_of_a_request_that_timed_out(
+    embed, tmp_path, caplog, monkeypatch
+):
+    island = embed()
+    orders = island.actors("orders", Order)
+    press_ctrl_c()
+    with ThreadPoolExecutor() as pool:
+        try:
+            waiting = pool.submit(undo_request, orders, tmp_path)
+            until(lambda: HELD in caplog.text)
+            (tmp_path / "go").touch()
+            until(lambda: caplog.text.count(HELD) == 2)
+            with pytest.raises(TimeoutError):
+                waiting.result(0.4)
+            assert not (tmp_path / "timed out").exists()
+            monkeypatch.setattr(program_stop, "BRIEF_HOLD_S", 0)
+            monkeypatch.setattr(program_stop, "REQUEST_HOLD_S", 0)
+            assert waiting.result(SOON_S) == "charged"
+        finally:
+            island.shutdown()
 
 
 def test_a_step_is_retried_for_a_follower_after_ctrl_c(embed, tmp_path):
