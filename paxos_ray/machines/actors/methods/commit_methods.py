@@ -39,6 +39,7 @@ from paxos_ray.machines.actors.schema.limit_rows import (
     PermitRow,
     Refusals,
 )
+from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER
 from paxos_ray.machines.actors.schema.rows import FAILED as ATTEMPT_FAILED
 from paxos_ray.machines.actors.schema.rows import (
     NO_CALLER,
@@ -241,7 +242,7 @@ class CommitMethods(ParentLinks, ReadChecks):
 
     def _store_replies(self, row: RepliesRow) -> None:
         self._callers.store(row)
-        self.island.extra_calls += len(row.numbers)
+        self.island.extra_calls += len(row.numbers) - (RECEIPT_NUMBER in row.numbers)
         starts = self._hosts.slots[row.slot].starts
         if starts:
             for number in row.numbers:

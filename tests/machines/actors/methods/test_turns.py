@@ -6,6 +6,7 @@ import pytest
 
 from paxos_ray.machines import value_of
 from paxos_ray.machines.actors.schema.keys import slot_of
+from paxos_ray.machines.actors.schema.receipts import RECEIPT_NUMBER, Receipt
 from paxos_ray.machines.actors.schema.retention_rows import DEFAULT_KEEP_S
 from paxos_ray.machines.actors.schema.rows import AFTER, AT, DEAD, HANDLED
 from paxos_ray.machines.actors.schema.run_rows import RESUME_RUN, RUNNING, WAITING
@@ -136,6 +137,16 @@ def test_a_new_owner_learns_which_turns_may_have_killed_hosts(group):
     group.commit("sa", handled=[(1, HANDLED, "")], replies=[("c", 0, (5, 6), (b"", b""))])
     assert group.shop.replica.extra_calls - calls == 2
     assert claim() == (3, 2, {}, 3)
+
+
+@pytest.mark.parametrize("numbers", [(), (3,), (3, 4)])
+def test_a_receipt_does_not_count_as_a_call(group, numbers):
+    group.change("register", "c")
+    calls = group.shop.replica.extra_calls
+    replies = (b"",) * len(numbers) + (Receipt(2, (1,)).pack(),)
+    group.commit("sa", replies=[("c", 0, (*numbers, RECEIPT_NUMBER), replies)])
+    commits = 1
+    assert commits + group.shop.replica.extra_calls - calls == len(numbers)
 
 
 def test_each_change_of_an_owner_starts_an_epoch(group):
