@@ -15,6 +15,7 @@ from paxos_ray import context, step, workflow
 from paxos_ray.cli.ui import timeline
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.durable.calling.waiters import Blocking, finish
+from paxos_ray.durable.host.steps.step_queue import StepQueue
 from paxos_ray.durable.status import alarms_of
 from paxos_ray.durable.workflows.reports import read_history
 from paxos_ray.island.viewer import Viewer
@@ -162,6 +163,29 @@ def test_a_step_that_has_not_started_can_be_restarted(shop, jobs, cluster_has_ro
     cluster_has_room.set()
     shop.map("gates").put("2", True)
     assert run.result(SOON_S) == [2]
+
+
+def test_a_restart_waits_until_the_host_tracks_a_starting_step(jobs, cluster_has_room, monkeypatch):
+    matches = []
+    restart = StepQueue.restart
+
+    def record_restart(*args):
+        matches.append(restart(*args))
+        return matches[-1]
+
+    monkeypatch.setattr(StepQueue, "restart", record_restart)
+    monkeypatch.setattr(StepQueue, "_must_wait", lambda *_: not matches)
+    run = reaches(jobs["a"].fit.start(GPU), "starting")
+    assert run.restart_step("train")
+    assert (matches[0], sum(matches)) == (0, 1)
+    reaches(run, None, "starting")
+
+
+def test_a_step_that_its_host_keeps_postponing_is_not_restarted(jobs, monkeypatch):
+    monkeypatch.setattr(StepQueue, "_must_wait", lambda *_: True)
+    monkeypatch.setattr("paxos_ray.durable.workflows.client.run_requests._STARTING_S", 0.2)
+    run = reaches(jobs["a"].fit.start(GPU), "starting")
+    assert not run.restart_step("train")
 
 
 def test_a_finished_run_shows_its_leftover_process(jobs):

@@ -101,6 +101,14 @@ _NO_OPTIONS: Final = pickle.dumps(((), {}), 5)
 _KEYS_PER_WRITE: Final = 1_000
 _RESTART_DELAY_S: Final = 0.1
 
+_STARTING_PHASES: Final = "starting", "waiting for resources", "waiting for a node"
+
+_STARTING_S: Final = 5.0
+"""How long a restart waits for the host to track a detached attempt that has no process yet.
+
+The wait is limited because a host can postpone an attempt indefinitely, as on a full island.
+"""
+
 
 class RunRequests:
     """Sends store requests for one run. See `Run` for the methods' documentation.
@@ -376,8 +384,13 @@ class RunRequests:
             return False
         deadline = Deadline(limit_s)
         count = await self._restart(name, limit_s)
-        while not count and await self._runs_detached(name):  # a new host has yet to replay the run
-            if deadline.expired:
+        starting = Deadline(min(_STARTING_S, deadline.left_s()))
+        # The store lists a detached attempt before its host tracks it, or has replayed its run.
+        while not count and (phase := await self._detached_phase(name)):
+            if phase != "running":
+                if starting.expired:
+                    break
+            elif deadline.expired:
                 raise timed_out(
                     f"the step {name!r} was not restarted: no host has loaded its run yet"
                 )
@@ -402,12 +415,13 @@ class RunRequests:
         ActorCaller.of(self._client, group).add(call)
         return await self._waiter.result(response, limit_s)
 
-    async def _runs_detached(self, name: str) -> bool:
-        """Return whether a matching step is running detached, and so outlives its host."""
+    async def _detached_phase(self, name: str) -> str | None:
+        """Return the phase of a matching detached step that is running or starting, if any."""
         history = await self.history()
-        named = (step for step in history.steps if name in (step.name, step.id))
-        has_process = any(step.attempts[-1].phase == "running" for step in named)
-        return has_process and history.status.state == RUNNING
+        if history.status.state != RUNNING:
+            return None
+        phases = {step.attempts[-1].phase for step in history.steps if name in (step.name, step.id)}
+        return next((phase for phase in ("running", *_STARTING_PHASES) if phase in phases), None)
 
     # -- deletions ------------------------------------------------------------------------------
 
