@@ -42,6 +42,12 @@ class Awaiting(NamedTuple):
     ray_tasks: set[Any]
     on_cancelled_wait: Callable[[Awaiting, Any], None]
 
+    def on_thread_done(self, thread: Future[Any]) -> None:
+        """Stop tracking a thread, which may end before the loop cancels its stopped attempt."""
+        if self.attempt.is_over and not (thread.cancelled() or thread.exception()):
+            self.attempt.has_late_thread = True
+        self.threads.discard(thread)
+
 
 current_awaiting: ContextVar[Awaiting | None] = ContextVar("paxos_ray awaiting", default=None)
 
@@ -59,7 +65,7 @@ class _Threads(LoopThreads):
         future = super().submit(function, *args, **kwargs)
         if (awaiting := current_awaiting.get()) is not None:
             awaiting.threads.add(future)
-            future.add_done_callback(awaiting.threads.discard)
+            future.add_done_callback(awaiting.on_thread_done)
             self._unfinished[future] = awaiting.attempt
             future.add_done_callback(self._unfinished.pop)
             if len(self._unfinished) > MAX_STEP_THREADS and not self._is_watching:

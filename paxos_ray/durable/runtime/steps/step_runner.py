@@ -241,7 +241,7 @@ class StepRunner:
         # Cancelling a coroutine does not stop the threads that it has started.
         if attempt.is_over and (threads := awaiting.threads.copy()):
             await asyncio.gather(*map(asyncio.wrap_future, threads), return_exceptions=True)
-            attempt.has_late_thread = any(not (t.cancelled() or t.exception()) for t in threads)
+            attempt.has_late_thread |= any(not (t.cancelled() or t.exception()) for t in threads)
         self._report(attempt, self._finish(attempt, entry))
         current_awaiting.set(None)  # break a reference cycle that would retain the whole run
 

@@ -11,6 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.durable.runtime.steps import callee_waits
+from paxos_ray.durable.runtime.steps.step_tasks import StepTasks
 from paxos_ray.machines.actors.store import ActorStore
 from tests.durable import outside
 from tests.durable.bookings import PRELUDE
@@ -95,6 +96,21 @@ def test_an_unmarked_step_starts_immediately_and_causes_a_warning(give_up, caplo
     (warning,) = until(lambda: warnings_in(caplog))
     assert f"the step book of the run {run.id!r} of orders['a']" in warning
     assert "If note undoes it, mark it with step.options(undo=True)" in warning
+
+
+def test_a_thread_that_ends_before_its_cancellation_arrives_causes_a_warning(
+    give_up, caplog, monkeypatch
+):
+    cancel = StepTasks.cancel
+
+    def cancel_late(tasks, attempt):
+        until(lambda: not attempt.task.threads)
+        cancel(tasks, attempt)
+
+    monkeypatch.setattr(StepTasks, "cancel", cancel_late)
+    give_up(BOOKINGS["to_thread"], options="")
+    outside.release("hotel")
+    assert "If note undoes it" in until(lambda: warnings_in(caplog))[0]
 
 
 @pytest.mark.parametrize(
