@@ -43,6 +43,7 @@ COMMITS = {
     "0.14.0": "f366aed85c7771bd3acf8af03eade862fcaa9ca2",
     "0.15.0": "ac1458b02fef9b5f2e19a4bed3371260508df420",
     "0.16.0": "e54786345576c3c3f5263a0c0420206b2a43a4e3",
+    "0.17.0": "1c8a5296923a333c62d9a96dab21e5ce3df0f7dd",
 }
 """The commit of each release, oldest first."""
 

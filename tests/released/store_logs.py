@@ -12,6 +12,7 @@ import random
 import subprocess
 import sys
 
+from paxos_ray.machines import Reply, value_of
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.runs.values import key_of_value
 from paxos_ray.machines.actors.schema import rows
@@ -60,7 +61,7 @@ from tests.machines.shop import Shop
 from tests.released import store_outcomes
 from tests.released.installed import NEWEST, unpacked
 
-LEVELS = 18, 19, 20, 20, 20, 20
+LEVELS = 19, 20, 21, 21, 21, 21
 """The level at which each log begins. Halfway through, it is raised to the highest."""
 ACTIONS = 400
 IDLE_MS = 3_000
@@ -74,6 +75,7 @@ class Player:
         self.level = level
         self.shop = Shop(ScriptedLog())
         self.groups = [Group(self.shop, name, level, keep_runs_s=3) for name in ("a", "b")]
+        self.tickets: list[int] = []
 
     def any(self, *choices):
         return self.chance.choice(choices)
@@ -418,6 +420,57 @@ class Player:
         group.wait(self.any(1, 101))
         if self.flag():
             group.take_mail("sclock")
+
+    def play_replaced_schedule(self) -> None:
+        """Replace a schedule that may be behind."""
+        if self.level < Feature.REPLACED_SCHEDULES:
+            return
+        group = self.run().group
+
+        def schedule(id: int) -> list[tuple]:
+            next_ms = group.now_ms + self.any(1, 600_000)
+            return [
+                ("sreplaced", id, AT, next_ms, 0, "hourly", "plain", b""),
+                ("sreplaced", id, rows.CRON, next_ms, 0, "", "", b"cron"),
+            ]
+
+        old_id, new_id = self.chance.sample(range(1, 4), 2)
+        group.commit("sreplaced", timers=schedule(old_id))
+        group.wait(self.any(1, 101))
+        cancellation = "sreplaced", old_id, CANCEL, new_id, 0, "", "", b""
+        group.commit("sreplaced", timers=[*schedule(new_id), cancellation])
+        if self.flag():
+            group.take_mail("sreplaced")
+
+    def play_cancelled_join(self) -> None:
+        """Let a start look for an open run while one is being cancelled."""
+        run = self.run(*BEGUN)
+        if self.level < Feature.JOINABLE_RUNS or run.state not in BEGUN:
+            return
+        run.change("notify_run", CANCEL_RUN, b"", False)
+        if self.flag():
+            run.group.take_mail(run.key)
+        start = run.key, str(self.chance.randrange(20)), "work", b"", b"", False
+        run.group.call(Store.start_run, *start, joins=True)
+
+    def play_rate_limiter(self) -> None:
+        """Request quota, and then claim, report or withdraw recent requests."""
+        if self.level < Feature.RATE_LIMITERS:
+            return
+
+        def call(method: str, *arguments: object) -> Reply:
+            (reply,) = self.shop.send(("tokens", f"rate_limiter.{method}", arguments))
+            return reply
+
+        call(self.any("configure", "configure", "resize"), self.any(3, 5), self.any(0.1, 2))
+        for _ in range(4):
+            request = self.any(1, 2, 4), self.any("", "ann")
+            call("estimate", *request)
+            with contextlib.suppress(MachineError):
+                _, ticket, _ = value_of(call("acquire", *request, self.any(False, True, True)))
+                self.tickets += [ticket] * (ticket is not None)
+        for ticket in self.tickets[-8:]:
+            call(self.any("claim", "report", "report", "cancel"), ticket)
 
     def play_keyed_signal(self) -> None:
         run = self.run(*self.any(BEGUN, STATES))
