@@ -22,7 +22,7 @@ from typing import Final, final
 FIRST: Final = 1
 """The level at which every log starts. A client also assumes it until the first response."""
 
-LEVEL: Final = 21
+LEVEL: Final = 22
 """The highest level that this release supports."""
 
 OLDEST_SERVED: Final = 19
@@ -348,6 +348,11 @@ class Feature:
     """A journal records the refusals that failed an attempt, and the step then asks again."""
     RATE_LIMITERS: Final = 21
     """An island can have rate limiters."""
+
+    # -- release 0.18 --------------------------------------------------------------------------
+
+    THIRD_RELAY: Final = 22
+    """An island with at least five voters can have a second deputy."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.
