@@ -55,6 +55,7 @@ from paxos_ray.wire.signing import NO_SECRET, Credentials
 ABANDONED_AFTER_MS = 20
 """A pulse with no replies after this long is also given to another coordinator that asks."""
 
+_UNATTENDED_MS = 4_000  # a relay gives each citizen that it reaches a turn every second
 _MAX_PULSES = 64  # maximum number of pulses awaiting replies
 _ROWS_POLL_MS = 20  # interval between turns while entries wait for a checkpoint
 _TICK_INTERVAL_MS = 5  # interval between timeout checks while calls keep arriving
@@ -331,6 +332,8 @@ class Citizen:
         legislator = self._legislator
         interval_ms = 1 if calls is None else _TICK_INTERVAL_MS
         if self._now - self._ticked_at >= interval_ms or self.is_passive:
+            if self._now - self._ticked_at > _UNATTENDED_MS and self.state.has_coordinator:
+                self.state.unattended = self._ticked_at, self._now
             self._ticked_at = self._now
             self._tick()
         self._watch_quota()

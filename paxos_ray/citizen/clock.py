@@ -69,6 +69,11 @@ class TimeoutClock:
                 self._latest = ms - self._excluded_ms
             return self._latest
 
+    @property
+    def latest(self) -> int:
+        """The last result of `now`, which is called at least every `BEAT_MS`. Needs no lock."""
+        return self._latest
+
     def exclude(self, past_ms: int) -> None:
         """Exclude the last `past_ms` milliseconds.
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from paxos_ray.citizen.acting_lease import ActingLease
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.kept_level import keep_level
 from paxos_ray.storage.page_source import PageRequest
@@ -18,7 +19,7 @@ from paxos_ray.wire.requests import Handler, RowsAnswer
 
 def citizen_handlers(citizen: Citizen) -> list[Handler]:
     """Return a citizen's request handlers, for use on Ray or in an embedded island."""
-    status, snapshots = citizen.status, citizen.snapshots
+    status, snapshots, lease = citizen.status, citizen.snapshots, ActingLease()
 
     def read_kept_log(request: requests.ReadKeptLog) -> bytes | None:
         if citizen.catch_up is None:  # the island is not stored
@@ -47,6 +48,7 @@ def citizen_handlers(citizen: Citizen) -> list[Handler]:
             lambda request: status.event_copy.exchange(request.events, request.since)
         ),
         requests.ProbeProcess.handler(_probe_process),
+        requests.ClaimActing.handler(lambda request: lease.claim(request.deputy, request.seconds)),
         requests.CountReads.handler(lambda _: citizen.replica_queries.answered),
         requests.ReadKeptLog.handler(read_kept_log),
         requests.BeginSnapshot.handler(lambda request: snapshots.begin_snapshot(request.streamed)),

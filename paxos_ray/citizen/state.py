@@ -54,6 +54,8 @@ class CitizenState:
         self.line_address: LineAddress | None = None
         self.has_coordinator = False
         """Whether a coordinator has called yet."""
+        self.unattended: tuple[int, int] | None = None
+        """When the latest long period without a turn began and ended, on `clock`."""
         self.has_ended = False
         """Whether the citizen failed or was closed while its process keeps running."""
         self.on_failure: list[Callable[[], None]] = []

@@ -94,6 +94,9 @@ class StatusReporter:
             with suppress(OSError):  # the next write reports the error
                 total, _, free = shutil.disk_usage(report.storage_file)
                 report = report._replace(disk_bytes=total, free_disk_bytes=free)
+        if (unattended := self._state.unattended) is not None:
+            began_ms, ended_ms = (self._state.clock.latest - each for each in unattended)
+            report = report._replace(unattended_s=(began_ms / 1000, ended_ms / 1000))
         return report._replace(memory_bytes=resident_bytes(), free_memory_bytes=free_memory_bytes())
 
     def _locked_report(self, with_digest: bool) -> CitizenReport:

@@ -1,29 +1,42 @@
-"""What the deputy does while the coordinator is lost: it supervises hosts and answers queries.
+"""What a deputy does while the coordinator is lost, until Ray gives up on its node and restarts it.
 
-Citizens are neither added nor removed in the meantime. The island keeps its majority without that,
-and Ray restarts the coordinator once it gives up on the node.
+The deputy answers queries and replaces whatever else is lost: hosts, citizens and the other deputy.
+It does so with the coordinator's code, but it never removes a citizen, changes the target or raises
+the feature level. The returning coordinator removes any surplus.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 import ray
 
+from paxos_ray.coordinator.deputies import Deputies
 from paxos_ray.coordinator.maintenance.hosts import POLL_INTERVAL_S, HostSupervisor
+from paxos_ray.coordinator.maintenance.large_values import LargeValueRepair
+from paxos_ray.coordinator.maintenance.polling import REPORT_TIMEOUT_S
 from paxos_ray.coordinator.relay import Relay
+from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.survey import progress_of, survey
 from paxos_ray.retry import spawn
-from paxos_ray.wire import requests
+from paxos_ray.wire import messages, requests
+from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.events import LOST_COORDINATOR, Rows, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Progress, RayAddress, confirmed_progress
+from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
+
+SURVEY_INTERVAL_S = 3.0
+
+STANDBY_DELAY_S = 3.0
+"""How long the hosts' replacements have the CPUs to themselves before another deputy starts."""
 
 _ALARM = (
-    "the coordinator is not responding, so its deputy is serving clients and replacing lost hosts. "
-    "Replicas are neither added nor replaced until Ray restarts the coordinator, which takes about "
+    "the coordinator is not responding, so its deputy is serving clients and replacing lost hosts "
+    "and replicas. Scaling and renewals wait until Ray restarts the coordinator, which takes about "
     "a minute after the loss of its node. Until then, the status shows the deputy as the "
     "coordinator"
 )
@@ -32,30 +45,39 @@ _ALARM = (
 class ActingCoordinator:
     """Acts for a lost coordinator, through the deputy's `relay`, until `close` is called.
 
-    `suspects` are the hosts that have just ignored a probe.
+    `name` is the deputy's actor name. `suspects` are the hosts that have just ignored a probe.
     """
 
-    def __init__(self, relay: Relay, suspects: Mapping[str, RayAddress]) -> None:
+    def __init__(self, relay: Relay, name: str, suspects: Mapping[str, RayAddress]) -> None:
         self._relay = relay
         self._router = router = relay.router
         self._hosts = HostSupervisor(router, relay.membership, suspects)
+        self._values = LargeValueRepair(router)
         self._requests = requests.Handlers(
             requests.ReadLimits.handler(lambda _: router.settings.limits),
             requests.ReadSamples.handler(lambda _: ()),  # they were lost with the coordinator
             requests.ReadEvents.handler(self._read_events),
             requests.ReadEnvironment.handler(lambda _: tuple(self._hosts.environments.launcher)),
         )
+        self._is_surveyed = asyncio.Event()
         router.events.include_past()
-        text = "The coordinator is not responding, so its deputy now supervises the hosts."
+        text = (
+            "The coordinator is not responding, so its deputy now supervises the hosts and "
+            "replaces lost replicas."
+        )
         router.events.record("deputy", "warning", text, address=ray.util.get_node_ip_address())
         self._tasks = [
             spawn(relay.membership.nodes.run(router.changed.notify)),
             spawn(self._hosts.run(is_new_launch=False)),
-            spawn(self._poll()),
+            spawn(self._poll_hosts()),
+            spawn(self._poll_citizens()),
+            spawn(self._replace_citizens()),
+            spawn(self._values.run()),  # a new voter needs them before the next loss
+            spawn(self._keep_deputy(SECOND_DEPUTY if name == DEPUTY else DEPUTY)),
         ]
 
     def close(self) -> None:
-        """Leave the hosts to the coordinator again."""
+        """Leave the island to the coordinator again. Launched citizens still join."""
         for task in self._tasks:
             task.cancel()
         self._hosts.close()
@@ -75,22 +97,52 @@ class ActingCoordinator:
             return await self._relay.holders(*query.arguments)
         raise requests.unknown_request_error(f"AskDeputy for {query.method}")
 
-    async def _poll(self) -> None:
+    async def _poll_hosts(self) -> None:
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             self._hosts.wake()  # programs report a new group only to the coordinator
 
+    async def _poll_citizens(self) -> None:
+        """Keep the target and the files' sizes current. This relay may have started long ago."""
+        router, membership = self._router, self._relay.membership
+        await self._relay.ready.wait()
+        while True:
+            known = [m for m in router.members.values() if m.able and m.introduction is not None]
+            await asyncio.gather(*map(membership.introduce, known))
+            report = await survey(router, membership, self._hosts, False, REPORT_TIMEOUT_S)
+            membership.on_report(report)
+            if report.citizen_reports:
+                self._is_surveyed.set()
+            await asyncio.sleep(SURVEY_INTERVAL_S)
+
+    async def _replace_citizens(self) -> None:
+        await self._is_surveyed.wait()
+        await self._relay.membership.run(only_adds=True)
+
+    async def _keep_deputy(self, name: str) -> None:
+        """Read the feature level, which newcomers must support too, and then keep a standby."""
+        router, answer = self._router, None
+        while answer is None:
+            with contextlib.suppress(*UNANSWERED):
+                answer = unseal(await router.ask(messages.READ, seal([])))
+                router.level = max(router.level, answer.level)
+            await asyncio.sleep(STANDBY_DELAY_S)
+        await Deputies(router, self._relay.membership).keep(name)
+
     async def _progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
         news = await self._router.changed.wait(news, limit_s)
         progress = progress_of(self._router, self._relay.membership, news)
-        underway = ("the coordinator is not responding", *progress.underway)
+        underway = "the coordinator is not responding", *progress.underway, *self._values.describe()
         return replace(progress, shaped=False, underway=underway)
 
     async def _survey(self, digest: bool, limit_s: float) -> IslandReport:
         await self._router.events.share()
-        report = await survey(self._router, self._relay.membership, self._hosts, digest, limit_s)
-        alarms = {LOST_COORDINATOR: _ALARM}
-        report = replace(report, progress=await self._progress(), program_alarms=alarms)
+        report = replace(
+            await survey(self._router, self._relay.membership, self._hosts, digest, limit_s),
+            progress=await self._progress(),
+            program_alarms={LOST_COORDINATOR: _ALARM},
+            lost_values=self._values.lost,
+        )
         return replace(report, progress=confirmed_progress(report))
 
     async def _read_events(self, request: requests.ReadEvents) -> Rows:

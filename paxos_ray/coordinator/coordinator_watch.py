@@ -20,7 +20,7 @@ from ray.exceptions import RayError
 
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import ProcessEnded
-from paxos_ray.coordinator.witnesses import Verdict
+from paxos_ray.coordinator.relaying.witnesses import Verdict
 from paxos_ray.retry import spawn
 from paxos_ray.transport.node_probes import raylet_address
 from paxos_ray.transport.peer import Peer
@@ -45,6 +45,7 @@ MAX_RETRANSMISSION_S = 120.0
 
 CHECK_INTERVAL_S = 0.5
 _MIN_BRIEFING_INTERVAL_S = 0.05  # a changing island would otherwise send them continuously
+_URGENT_INTERVAL_S = 0.01
 
 
 class CoordinatorWatch:
@@ -62,6 +63,8 @@ class CoordinatorWatch:
     ) -> None:
         self.briefing = Briefing(news=-1, node="", voters=(), hosts={})
         """The latest briefing."""
+        self.must_notice_end: Callable[[], bool] = lambda: False
+        """Returns whether `listen` must return within milliseconds of the coordinator's end."""
         self._island = island
         self._credentials = credentials
         self._ask_voters = ask_voters
@@ -85,7 +88,11 @@ class CoordinatorWatch:
                 if isinstance(cause, UpgradeNeeded):  # it is alive, but runs an earlier release
                     self._heard.set()
                 if not self._has_ended:
-                    await asyncio.sleep(CHECK_INTERVAL_S)
+                    await self._pause(CHECK_INTERVAL_S)
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait before the next request. Only a pending request reveals the coordinator's end."""
+        await asyncio.sleep(_URGENT_INTERVAL_S if self.must_notice_end() else seconds)
 
     async def _receive_briefing(self) -> None:
         if self._coordinator is None:
@@ -100,7 +107,7 @@ class CoordinatorWatch:
         self._on_briefing(self.briefing)
         if self.briefing["node"] != self._node:
             self._locate(self.briefing["node"])
-        await asyncio.sleep(_MIN_BRIEFING_INTERVAL_S)
+        await self._pause(_MIN_BRIEFING_INTERVAL_S)
 
     async def await_loss(self) -> dict[str, RayAddress]:
         """Wait until the coordinator is lost. Returns the hosts that have just ignored a probe."""

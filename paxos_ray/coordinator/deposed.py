@@ -1,7 +1,7 @@
-"""Stops a coordinator that was cut off while its island was shut down or recovered.
+"""Stops a relay that was cut off while it was replaced, or its island was shut down or recovered.
 
-`ray.kill` cannot reach such a process. When its node returns, it finds the deputy and the citizens
-dead and would start them again, under names that the island's next launch needs.
+`ray.kill` cannot reach such a process. When its node returns, it finds the other relays and the
+citizens dead and would start them again, under names that the island's next launch needs.
 """
 
 from __future__ import annotations
@@ -18,10 +18,14 @@ log = logging.getLogger("paxos_ray")
 
 
 def exit_if_deposed(island: str) -> None:
-    """Exit this process unless it is still the island's coordinator. May raise Ray errors.
+    """Exit this relay's process unless it still holds its name. May raise Ray errors.
 
     Call this before starting a process without first hearing from a majority.
     """
-    if in_worker() and not holds_name(island, ray.get_runtime_context().current_actor):
-        log.warning("island %s: this coordinator has been shut down and is exiting", island)
+    if not in_worker():
+        return
+    context = ray.get_runtime_context()
+    name = str(context.get_actor_name())
+    if not holds_name(island, context.current_actor, name):
+        log.warning("island %s: this %s has been shut down and is exiting", island, name)
         os._exit(0)

@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
+from paxos_ray.coordinator.network_alarms import election_alarms, link_alarms
 from paxos_ray.core.government import Government
 from paxos_ray.durable.status import (
     alarms_of,
@@ -105,7 +106,8 @@ def _why_degraded(
     island: str, report: IslandReport, government: Government, reports: dict[str, CitizenReport]
 ) -> str | None:
     ready, wanted = government.acclimated, report.progress.target.citizens
-    if silent := [id for id in ready if id not in reports]:
+    # A replica behind a broken link is healthy, and an alarm names the link.
+    if silent := [id for id in ready if id not in reports and id not in report.broken_links]:
         if len(silent) == 1:
             return f"Replica {silent[0]} is not responding, but the others are serving."
         names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")
@@ -145,6 +147,8 @@ def alarms_in(island: str, report: IslandReport) -> list[Alarm]:
     citizens = [reports[id] for id in order if id in reports]
     may_lack_hosts = report.groups if report.is_embedded else report.starting_groups
     alarms = (
+        *link_alarms(report),
+        *election_alarms(report),
         *_foreign_file_alarms(report),
         *_stuck_alarms(citizens),
         *_install_alarms(report),

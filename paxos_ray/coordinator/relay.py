@@ -205,7 +205,6 @@ class Relay:
         if introduction is None:
             self._silent.append(member)
             return None
-        self.membership.target = max(self.membership.target, introduction.target)
         return member
 
 

@@ -1,34 +1,61 @@
-"""Switches the deputy between waiting and acting for the coordinator."""
+"""Switches a deputy between waiting and acting for the coordinator, and ends one that must go.
+
+Each deputy watches the coordinator on its own. If there are two, the one that gets a lease from the
+voters acts, and the other takes over when that lease expires.
+
+Releases before 0.18 stop only the coordinator and the first deputy before they flush an archive for
+the last time. The second deputy therefore stops relaying as soon as the coordinator is gone for
+good, and then frees its name.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import uuid
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+import ray
+from ray.exceptions import ActorUnavailableError, RayError
+
 from paxos_ray.client.event_loop import in_thread
-from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
+from paxos_ray.coordinator.coordinator_watch import SILENCE_S, CoordinatorWatch
+from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.relay import Relay
-from paxos_ray.coordinator.witnesses import Verdict, ask_witnesses
+from paxos_ray.coordinator.relaying.witnesses import Verdict, ask_witnesses, claim_lease
 from paxos_ray.retry import spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.peer import Peer
+from paxos_ray.wire.errors import RELAY_RESTARTING
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.requests import AskDeputy, Briefing
+from paxos_ray.wire.settings import DEPUTY, INFORM_INTERVAL_S
 from paxos_ray.wire.signing import Credentials
 
 if TYPE_CHECKING:
     from paxos_ray.coordinator.acting import ActingCoordinator
 
+CLAIM_INTERVAL_S = 0.5
+"""How often a deputy claims or renews the lease while the coordinator is lost."""
+
+SECOND_CLAIM_INTERVAL_S = 0.7
+"""The second deputy's interval. It also waits this long first, so that the first usually acts."""
+
+FORGOTTEN_AFTER_S = 3 * INFORM_INTERVAL_S
+"""How long after it was last informed a deputy checks whether it is still wanted."""
+
 _ACTING_MODULE = "paxos_ray.coordinator.acting"
+_RAY_ERRORS = (RayError, OSError, RuntimeError)
 
 
 class Standby:
-    """Has the deputy act for the coordinator whenever that is lost, even if no client calls.
+    """Has a deputy act for the coordinator whenever that is lost, even if no client calls.
 
     Args:
         island: The island's name.
+        name: The deputy's actor name.
         credentials: The island's credentials.
         citizens: Returns the actors of the citizens that the deputy knows, by ID.
         relay: Returns the deputy's relay, or None while the deputy is idle.
@@ -38,62 +65,139 @@ class Standby:
     def __init__(
         self,
         island: str,
+        name: str,
         credentials: Credentials,
         citizens: Callable[[], Mapping[str, Any]],
         relay: Callable[[], Relay | None],
         wake: Callable[[], Relay],
     ) -> None:
         self._island = island
+        self._name = name
         self._credentials = credentials
         self._citizens = citizens
         self._relay = relay
         self._wake = wake
         self._watch = CoordinatorWatch(island, credentials, self._ask_voters, self._on_briefing)
+        self._watch.must_notice_end = lambda: name != DEPUTY and relay() is not None
         self._acting: ActingCoordinator | None = None
-        self._preparing: asyncio.Task[None] | None = None
+        self._preparing: dict[str, asyncio.Task[Any]] = {}
+        self._clock = asyncio.get_running_loop().time
+        self._informed_at = self._briefed_at = self._briefed_since = self._clock()
+        self._retiring: asyncio.Task[None] | None = None
         self.is_active = False
-        """Whether the coordinator is lost, so that the relay must keep running."""
+        """Whether this deputy is acting, so that the relay must keep running."""
 
     async def run(self) -> None:
-        """Run until the coordinator has exited permanently."""
+        """Run until this process ends."""
+        spawn(self._exit_if_replaced())
         acting = spawn(self._act_whenever_needed())
         await self._watch.listen()
         acting.cancel()
+        if self._name != DEPUTY:
+            self._retire()
+
+    def on_informed(self) -> None:
+        """Note that the coordinator, or a deputy that acts for it, has sent the citizens."""
+        self._informed_at = self._clock()
+
+    def check_may_relay(self) -> None:
+        """Raise `ActorUnavailableError` if this deputy has stopped relaying for good."""
+        if self._retiring is not None:
+            raise ActorUnavailableError(RELAY_RESTARTING, None)
 
     async def answer(self, query: AskDeputy) -> Any:
         """Answer a query, or return None unless the deputy is acting for the coordinator."""
         return None if self._acting is None else await self._acting.answer(query)
 
+    # -- acting -------------------------------------------------------------------------------
+
     async def _act_whenever_needed(self) -> None:
         while True:
-            suspects = await self._watch.await_loss()
-            self.is_active = True
+            acting = spawn(self._act_with_lease(await self._watch.await_loss()))
             try:
-                relay = self._wake()
-                module = await in_thread(import_module, _ACTING_MODULE)
-                self._acting = module.ActingCoordinator(relay, suspects)
                 await self._watch.await_return()
             finally:
-                if self._acting is not None:
-                    self._acting.close()
-                self._acting = None
-                self.is_active = False
+                acting.cancel()
 
-    def _on_briefing(self, briefing: Briefing) -> None:
-        if briefing["hosts"] and self._preparing is None:
-            self._preparing = spawn(self._prepare())
+    async def _act_with_lease(self, suspects: Mapping[str, RayAddress]) -> None:
+        """Act for the coordinator, except while the other deputy does, until cancelled."""
+        claimant, interval_s = uuid.uuid4().hex, CLAIM_INTERVAL_S
+        if self._name != DEPUTY:
+            interval_s = SECOND_CLAIM_INTERVAL_S
+            await asyncio.sleep(interval_s)
+        module = await in_thread(import_module, _ACTING_MODULE)
+        try:
+            while True:
+                if not await claim_lease(*self._voters(), claimant):
+                    self._stop_acting()
+                    suspects = {}  # they are the other deputy's job, and soon outdated
+                elif self._acting is None:
+                    self.is_active = True
+                    self._acting = module.ActingCoordinator(self._wake(), self._name, suspects)
+                await asyncio.sleep(interval_s)
+        finally:
+            self._stop_acting()
 
-    async def _prepare(self) -> None:
-        """Load the supervisor and connect its client, which would take seconds in a failover."""
-        await in_thread(import_module, _ACTING_MODULE)
-        await in_thread(registry.connect, self._island, self._credentials)
+    def _stop_acting(self) -> None:
+        if self._acting is not None:
+            self._acting.close()
+        self._acting = None
+        self.is_active = False
 
     async def _ask_voters(self, address: RayAddress) -> Verdict:
-        """Have the voters probe an address, as far as this deputy knows them."""
+        return await ask_witnesses(*self._voters(), address)
+
+    def _voters(self) -> tuple[list[Peer], int]:
+        """Return the voters that this deputy knows, and the number of all voters."""
         actors, relay = dict(self._citizens()), self._relay()
         voters = self._watch.briefing["voters"] or tuple(actors)
         if relay is not None and relay.router.government is not None:
             voters = relay.router.government.parliament
             actors |= {id: member.handle for id, member in relay.router.members.items()}
-        witnesses = [Peer(actors[id], self._credentials) for id in voters if id in actors]
-        return await ask_witnesses(witnesses, len(voters), address)
+        elif self._informed_at > self._briefed_at + INFORM_INTERVAL_S:
+            voters = tuple(actors)  # the acting deputy may have replaced the briefing's voters
+        return [Peer(actors[id], self._credentials) for id in voters if id in actors], len(voters)
+
+    def _on_briefing(self, briefing: Briefing) -> None:
+        now = self._clock()
+        if now - self._briefed_at > 2 * SILENCE_S:
+            self._briefed_since = now
+        self._briefed_at = now
+        is_unwanted = now - max(self._briefed_since, self._informed_at) > FORGOTTEN_AFTER_S
+        if is_unwanted and self._name != DEPUTY and self._relay() is None:
+            self._retire()
+        # Both would take seconds in a failover. By then, the files may also have been upgraded.
+        if briefing["hosts"] or briefing["node"] != ray.get_runtime_context().get_node_id():
+            self._prepare("code", import_module, _ACTING_MODULE)
+        if briefing["hosts"]:
+            self._prepare("client", registry.connect, self._island, self._credentials)
+
+    def _prepare(self, subject: str, work: Callable[..., Any], *arguments: Any) -> None:
+        if subject not in self._preparing:
+            self._preparing[subject] = spawn(in_thread(work, *arguments))
+
+    # -- leaving ------------------------------------------------------------------------------
+
+    async def _exit_if_replaced(self) -> None:
+        """Exit if this deputy was killed while its node was cut off."""
+        while True:
+            await asyncio.sleep(INFORM_INTERVAL_S)
+            if self._clock() - self._informed_at > FORGOTTEN_AFTER_S:
+                with contextlib.suppress(*_RAY_ERRORS):
+                    await in_thread(exit_if_deposed, self._island)
+
+    def _retire(self) -> None:
+        """Stop relaying immediately, and then have Ray end this actor for good."""
+
+        async def end() -> None:
+            actor = ray.get_runtime_context().current_actor
+            while True:
+                with contextlib.suppress(*_RAY_ERRORS, ValueError):
+                    await in_thread(ray.kill, actor)
+                await asyncio.sleep(INFORM_INTERVAL_S)
+
+        if self._retiring is None:
+            self._retiring = spawn(end())
+            if (relay := self._relay()) is not None:
+                relay.router.queue.leave()
+                relay.router.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Mapping
 from dataclasses import replace
 
 from ray.exceptions import RayError
@@ -16,8 +16,9 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import to_rows
-from paxos_ray.wire.reports import CitizenReport, DeputyReport, IslandReport, Progress
+from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
 from paxos_ray.wire.requests import ReportDeputy, ReportStatus
+from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
 from paxos_ray.wire.version import __version__
 
 EVENTS_IN_STATUS = 8
@@ -69,6 +70,8 @@ async def survey(
         blocked_steps=hosts.shortages.blocked.copy(),
         release=__version__,
         old_package=membership.joining.old_package,
+        broken_links=router.links.addresses.copy(),
+        recent_elections=router.narrator.recent_elections,
     )
 
 
@@ -81,28 +84,30 @@ async def report_of(
     return None if report is None else report.completed(member.introduction)
 
 
-async def with_deputy(
-    surveying: Awaitable[IslandReport], deputy: PlacedDeputy | None
+async def with_deputies(
+    surveying: Awaitable[IslandReport], deputies: Mapping[str, PlacedDeputy]
 ) -> IslandReport:
-    """Wait for a survey, and add the deputy's release if it responds about as quickly.
+    """Wait for a survey, and add the node and release of each deputy that responds as quickly.
 
-    The release is never cached, because a renewal restarts the deputy just before it checks.
+    A release is never cached, because a renewal restarts the deputies just before it checks.
     """
-    if deputy is None:
-        return await surveying
-    asking = asyncio.ensure_future(_ask_deputy(deputy))
+    asking = {name: asyncio.ensure_future(_ask_deputy(each)) for name, each in deputies.items()}
     try:
         report = await surveying
-        await asyncio.wait([asking], timeout=_DEPUTY_GRACE_S)
-        if asking.done() and (answer := asking.result()) is not None:
-            return replace(report, deputy_node=deputy.node, deputy_release=answer.release)
-        return report
+        if asking:
+            await asyncio.wait(asking.values(), timeout=_DEPUTY_GRACE_S)
+        answers = {name: call.result() for name, call in asking.items() if call.done()}
     finally:
-        asking.cancel()
+        for call in asking.values():
+            call.cancel()
+    node, release = answers.get(DEPUTY) or (None, None)
+    report = replace(report, deputy_node=node, deputy_release=release)
+    node, release = answers.get(SECOND_DEPUTY) or (None, None)
+    return replace(report, second_deputy_node=node, second_deputy_release=release)
 
 
-async def _ask_deputy(deputy: PlacedDeputy) -> DeputyReport | None:
+async def _ask_deputy(deputy: PlacedDeputy) -> tuple[str, str | None] | None:
     try:
-        return await deputy.peer.request(ReportDeputy())
+        return deputy.node, (await deputy.peer.request(ReportDeputy())).release
     except (RayError, PaxosError):
         return None

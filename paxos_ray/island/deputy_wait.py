@@ -1,4 +1,4 @@
-"""Keeps `launch` from returning before the deputy is ready to take over."""
+"""Keeps `launch` from returning before the deputies are ready to take over."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from typing import cast
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.coordinator.membership.placement import needs_second_deputy
 from paxos_ray.core.government import Government
 from paxos_ray.island.control import RETRY_DELAY_S
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.link import RayLink
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.requests import ReportDeputy
+from paxos_ray.wire.settings import DEPUTIES, DEPUTY
 
 log = logging.getLogger("paxos_ray")
 
@@ -23,19 +25,22 @@ DEPUTY_WAIT_S = 10.0
 
 
 def await_deputy(client: Client, government: Government, launch_deadline: Deadline) -> None:
-    """If the citizens run on several nodes, wait until the deputy knows all voters."""
+    """If the citizens run on several nodes, wait until each deputy knows all voters."""
     if len({citizen.properties.get("node") for citizen in government.citizens.values()}) < 2:
         return
+    has_second = needs_second_deputy(government, len(government.parliament), client.level)
+    awaited = [*DEPUTIES] if has_second else [DEPUTY]
     deadline = Deadline(launch_deadline.left_s(at_most=DEPUTY_WAIT_S))
     while not deadline.expired:
         failover = cast(RayLink, client.link).failover
-        if failover.deputy is None:
-            failover.look_for_deputy()
-        else:
+        if (deputy := failover.deputies.get(awaited[0])) is not None:
             with contextlib.suppress(CallFailed, NotAdmitted):
-                report = failover.deputy.request(ReportDeputy()).wait(deadline.left_s())
+                report = deputy.request(ReportDeputy()).wait(deadline.left_s())
                 if set(government.parliament) <= set(report.citizens):
-                    return
+                    del awaited[0]
+        if not awaited:
+            return
+        failover.look_for_deputy()
         blocking.sleep(RETRY_DELAY_S)
     log.warning(
         "island %s: its deputy is still starting. Until it runs, losing the coordinator's node "

@@ -72,8 +72,11 @@ class EarlyLaunch:
         settings = self._settings
         needs = placement.Needs(settings.num_cpus, settings.label_selector)
         eligible = needs.eligible(placement.order(nodes.living_nodes(), self._name))
-        suitable = placement.for_deputy(eligible, homes, homes[0])
-        node = placement.choose(eligible, homes, among=suitable)
+        relays = [node for node in eligible if node.id == homes[0]]
+        suitable = placement.for_deputy(
+            eligible, homes, relays, homes[: settings.seats(len(homes))]
+        )
+        node = placement.choose(eligible, homes[:1], among=suitable)
         if node not in (None, homes[0]):
             arguments = self._name, self._republic, settings, node, self._credentials
             with contextlib.suppress(RayError, ValueError):

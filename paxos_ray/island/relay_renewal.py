@@ -1,4 +1,4 @@
-"""Restarts the coordinator of an island and its deputy, for `Island.renew`."""
+"""Restarts the coordinator of an island and its deputies, for `Island.renew`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, named
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.requests import ReportDeputy
-from paxos_ray.wire.settings import DEPUTY, DEPUTY_IDLE_TIMEOUT_S
+from paxos_ray.wire.settings import DEPUTIES, DEPUTY, DEPUTY_IDLE_TIMEOUT_S
 
 _DRAIN_S = 0.2  # time for a coordinator's last messages to reach its clients
 
@@ -49,7 +49,7 @@ def restart_older_relays(control: Control, deadline: Deadline) -> None:
 
 
 def restart_relays(control: Control, deadline: Deadline) -> None:
-    """Have Ray restart the coordinator and then the deputy on the installed package.
+    """Have Ray restart the coordinator and then each deputy on the installed package.
 
     The deputy serves clients while the coordinator restarts. Takes about ten seconds and returns
     once the island is shaped. Raises `RayNotInitialised`, or `TimedOut` if the coordinator or a
@@ -61,15 +61,16 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
     except TimedOut as error:
         raise TimedOut(f"all citizens are renewed, but {error}") from None
     blocking.sleep(_DEPUTY_RESTART_DELAY_S)
-    with contextlib.suppress(ValueError):  # the island is being shut down
-        actor = named(DEPUTY, island)
-        # Checked after the lookup, so the deputy is this island's even if another island takes
-        # the name meanwhile.
-        if holds_name(island, coordinator):
+    actors = [actor for name in DEPUTIES if (actor := find_named(name, island)) is not None]
+    # Checked after the lookup, so the deputies are this island's even if another island takes the
+    # name meanwhile. There are none if the island is being shut down.
+    if actors and holds_name(island, coordinator):
+        for actor in actors:
             deputy = Peer(actor, coordinator.credentials)
-            _restart(deputy)
-            _await_deputy(deputy)
-            _await_voters(control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
+            with contextlib.suppress(ValueError):  # it has just exited
+                _restart(deputy)
+                _await_deputy(deputy)
+        _await_voters(control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
 
 
 def restart_coordinator(

@@ -34,6 +34,9 @@ def processes_of(status: IslandStatus) -> list[Process]:
     if coordinator.deputy_node_id is not None:
         release = coordinator.deputy_release or unreported
         found.append(("the deputy", release, coordinator.deputy_node_id))
+    found.append(
+        ("the second deputy", coordinator.second_deputy_release, coordinator.second_deputy_node_id)
+    )
     found += [(f"host {host.id}", host.release or unreported, host.node_id) for host in hosts]
     return [
         Process(name, release, addresses.get(node_id, "a lost node"))

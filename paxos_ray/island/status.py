@@ -151,6 +151,9 @@ class CoordinatorStatus:
         release: Its paxos_ray version, or None if unknown.
         deputy_node_id: The ID of its deputy's node, or None if the deputy did not respond.
         deputy_release: The deputy's paxos_ray version, or None if unknown.
+        second_deputy_node_id: The ID of the second deputy's node. None if it did not respond, or
+            if the island cannot survive the loss of two nodes and therefore has no such deputy.
+        second_deputy_release: The second deputy's paxos_ray version, or None if unknown.
     """
 
     pid: int
@@ -161,6 +164,8 @@ class CoordinatorStatus:
     release: str | None = None
     deputy_node_id: str | None = None
     deputy_release: str | None = None
+    second_deputy_node_id: str | None = None
+    second_deputy_release: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,6 +316,8 @@ class IslandStatus:
     #### Alarms about the island
 
     - The coordinator does not respond, and its deputy is acting for it.
+    - The coordinator cannot reach a citizen or a deputy that other voters can reach.
+    - There were at least ten unplanned elections in the last minute, and they continue.
     - A citizen is much slower than the others because of its disk, CPU or network.
     - A citizen could not restart from its file. The alarm lasts an hour.
     - A citizen has returned after an absence and is failing to install the state.
@@ -425,6 +432,8 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
         report.release,
         report.deputy_node,
         report.deputy_release,
+        report.second_deputy_node,
+        report.second_deputy_release,
     )
     limits, directory = progress.settings.limits, progress.settings.storage
     archive = _archive(progress.settings.archive, citizens)

@@ -1,18 +1,21 @@
-"""Chooses a client's relay: the coordinator, or the deputy as a fallback.
+"""Chooses a client's relay: the coordinator, or a deputy as a fallback.
 
 When a restartable actor dies, Ray takes a second or more to notify callers. So when calls go
-unanswered, the client checks whether the relay responds at all, and fails over to the other one if
-it does not. Calls may then reach both relays, which is safe because of sessions.
+unanswered, the client checks whether the relay responds at all, and fails over to the next one if
+it does not. Every switch resends the pending calls. They may then reach several relays, which is
+safe because of sessions.
 
-On an overloaded machine, both relays are slow and every failover adds to their load. The timeouts
-therefore double after each failover that did not help. If a relay's process has exited, the client
-still fails over immediately.
+On an overloaded machine, all relays are slow and every failover adds to their load. The timeouts
+therefore double after each round of failovers that did not help, until calls are fast again. If a
+relay's process has exited, the client still fails over immediately.
 """
 
 from __future__ import annotations
 
+import math
 import threading
 import time
+from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
 
@@ -22,10 +25,11 @@ from ray.exceptions import RayError
 from paxos_ray.core.patience import Patience
 from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.ray_calls import named
+from paxos_ray.transport.ray_calls import find_named
+from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.errors import RayNotInitialised
 from paxos_ray.wire.requests import ReportDeputy
-from paxos_ray.wire.settings import DEPUTY
+from paxos_ray.wire.settings import DEPUTIES, DEPUTY
 
 CHECK_AFTER_S = 0.25
 """How long a call can be pending before the relay is checked, and the interval between checks."""
@@ -36,11 +40,17 @@ CHECK_TIMEOUT_S = 0.3
 DEPUTY_TIMEOUT_S = 2.0
 """How long a deputy can be silent before it is suspected too. Allows time for an election."""
 
-LOOKUP_INTERVAL_S = 2.0
-"""How often to look up the deputy in Ray until it is found.
+CALM_S = 10.0
+"""The timeouts return to normal once no call has needed a check for this long."""
 
-The lookup happens in advance because Ray's control service may be down when the deputy is needed.
+LOOKUP_INTERVAL_S = 2.0
+"""How often to look up the deputies in Ray until the first is found, and while one is in use.
+
+The lookup happens in advance because Ray's control service may be down when a deputy is needed.
 """
+
+REFRESH_INTERVAL_S = 30.0
+"""How often to look them up otherwise, if the relays are on several nodes."""
 
 QUICK_LOOKUPS = 40
 QUICK_LOOKUP_INTERVAL_S = 0.25
@@ -48,23 +58,30 @@ QUICK_LOOKUP_INTERVAL_S = 0.25
 
 
 class Failover:
-    """Selects one client's relay. Not thread-safe, except that any thread may read `relay`."""
+    """Selects one client's relay. Not thread-safe, but any thread may read its attributes."""
 
     def __init__(self, island: str, coordinator: Any) -> None:
         self.coordinator = coordinator
         self.relay = coordinator
         self._island = island
-        self.deputy: Any = None
-        """The deputy, once it is known."""
-        self._deputy_suspected = False  # the known deputy did not help: there may be a new one
+        self.deputies: Mapping[str, Any] = {}
+        """The known deputies by name, in the order to try them. Replaced, and never modified."""
+        self._is_deputy_suspected = False  # a known deputy did not help: there may be a new one
+        self._deputy_name = ""  # the name of `relay`, if that is a deputy
         self._lookup_thread: threading.Thread | None = None
-        self._next_lookup_at = float("-inf")
+        self._looked_up_at = float("-inf")
         self._lookups = 0
         self._check: Future[Any] | None = None
         self._checked_at = 0.0
         self._answered_at = 0.0
         self._patience = Patience(DEPUTY_TIMEOUT_S)
+        self._stalled_at = 0.0
         self._coordinator_lost = False  # whether the failover was due to a loss rather than silence
+
+    @property
+    def deputy(self) -> Any:
+        """The first deputy, or None until it is known."""
+        return self.deputies.get(DEPUTY)
 
     def choose_relay(self, silent_s: float, lost: bool) -> bool:
         """Decide which relay to use.
@@ -79,47 +96,73 @@ class Failover:
 
     def on_deputy_ended(self, deputy: Any) -> None:
         """Look up the successor of a deputy that has exited permanently, before it is needed."""
-        if deputy is self.deputy:
-            self._deputy_suspected = True
+        if deputy in self.deputies.values():
+            self._is_deputy_suspected = True
             self._start_lookup(time.monotonic())
 
     def look_for_deputy(self) -> None:
-        """Start a lookup of the deputy, unless one is running. Any thread may call this."""
-        self._start_lookup(time.monotonic())
+        """Start a lookup of the deputies, unless one has just started. Any thread may call this."""
+        now = time.monotonic()
+        if not self.deputies or now - self._looked_up_at >= QUICK_LOOKUP_INTERVAL_S:
+            self._start_lookup(now)
 
     def _choose_relay(self, silent_s: float, lost: bool) -> bool:
         now = time.monotonic()
-        needs_deputy = self.deputy is None or self._deputy_suspected
-        if needs_deputy and now >= self._next_lookup_at:
+        if now - self._looked_up_at >= self._lookup_interval_s():
             self._start_lookup(now)
-        if silent_s < CHECK_AFTER_S:
-            self._patience.succeeded(silent_s, now)
-        check_timeout_s = CHECK_TIMEOUT_S * self._patience.stretch
+        if silent_s >= CHECK_AFTER_S:
+            self._stalled_at = now
+        elif now - self._stalled_at >= CALM_S:
+            self._patience.stretch = 1  # an outage must not slow down the next failover
         if self.relay is not self.coordinator:
-            is_overdue = silent_s >= DEPUTY_TIMEOUT_S * self._patience.stretch
-            lost = lost or is_overdue
-            self._deputy_suspected = self._deputy_suspected or lost
-            if lost or self._coordinator_answers(now):
-                self.relay = self.coordinator
-                if is_overdue or not self._coordinator_lost:
-                    self._patience.failed(now)
-            elif now - self._checked_at >= check_timeout_s:
-                self._check = None  # the check may have been lost in the network
-            return lost
+            return self._leave_deputy(silent_s, lost, now)
         if silent_s < CHECK_AFTER_S and not lost:
             self._check = None
             return False
         if not lost:
             alive = self._coordinator_answers(now)
-            if alive or (alive is None and now - self._checked_at < check_timeout_s):
+            if alive or (alive is None and now - self._checked_at < self._check_timeout_s):
                 return False
         self._check = None
-        if self.deputy is None:  # it may be known by the next call
-            self._start_lookup(now)
+        self.look_for_deputy()  # a deputy may have been started or replaced
+        if not self._use_deputy_after(""):
             return False
-        self.relay, self._coordinator_lost = self.deputy, lost
+        self._coordinator_lost = lost
         self._answered_at = 0.0
         return True
+
+    @property
+    def _check_timeout_s(self) -> float:
+        return CHECK_TIMEOUT_S * self._patience.stretch
+
+    def _leave_deputy(self, silent_s: float, lost: bool, now: float) -> bool:
+        """Switch to another relay if the deputy has failed or the coordinator is back."""
+        is_overdue = silent_s >= DEPUTY_TIMEOUT_S * self._patience.stretch
+        successor = self.deputies.get(self._deputy_name, self.relay)
+        if successor is not self.relay:
+            self.relay = successor
+            return True
+        if lost or is_overdue:
+            self._is_deputy_suspected = True
+            if self._use_deputy_after(self._deputy_name):
+                return True
+        elif not self._coordinator_answers(now):
+            if now - self._checked_at >= self._check_timeout_s:
+                self._check = None  # the check may have been lost in the network
+            return False
+        self.relay = self.coordinator
+        if is_overdue or not self._coordinator_lost:
+            self._patience.failed(now)
+        return True
+
+    def _use_deputy_after(self, name: str) -> bool:
+        """Switch to the next known deputy, and return whether there is one. Names sort in order."""
+        for other, deputy in self.deputies.items():
+            if other > name:
+                self._deputy_name = other
+                self.relay = deputy
+                return True
+        return False
 
     def _coordinator_answers(self, now: float) -> bool | None:
         """Check the coordinator and return whether it responds, or None if not known yet."""
@@ -135,15 +178,24 @@ class Failover:
             self._answered_at = now
         return alive
 
+    def _lookup_interval_s(self) -> float:
+        deputy = self.deputy
+        if deputy is None and self._lookups <= QUICK_LOOKUPS:
+            return QUICK_LOOKUP_INTERVAL_S
+        if deputy is None or self._is_deputy_suspected or self.relay is not self.coordinator:
+            return LOOKUP_INTERVAL_S
+        near, far = self.coordinator.line, deputy.line
+        is_together = near is not None and far is not None and near.address[0] == far.address[0]
+        return math.inf if is_together else REFRESH_INTERVAL_S
+
     def _start_lookup(self, now: float) -> None:
-        """Look up the deputy in a background thread.
+        """Look up the deputies in a background thread.
 
         Ray's control service may be unresponsive too, which must not keep the client from calling a
         live coordinator.
         """
         self._lookups += 1
-        is_quick = self.deputy is None and self._lookups <= QUICK_LOOKUPS
-        self._next_lookup_at = now + (QUICK_LOOKUP_INTERVAL_S if is_quick else LOOKUP_INTERVAL_S)
+        self._looked_up_at = now
         if self._lookup_thread is None or not self._lookup_thread.is_alive():
             name = f"paxos_ray client of {self._island}: deputy"
             self._lookup_thread = threading.Thread(target=self._find_deputy, name=name, daemon=True)
@@ -151,14 +203,24 @@ class Failover:
 
     def _find_deputy(self) -> None:
         try:
-            deputy = Peer(named(DEPUTY, self._island), self.coordinator.credentials)
-            if not holds_name(self._island, self.coordinator):
-                return  # the deputy may belong to another island that has taken the name
-            # Ray resolves an actor's address on the first call, so make one now.
-            deputy.request(ReportDeputy()).ignore()
-            self.deputy, self._deputy_suspected = deputy, False
+            found = {name: find_named(name, self._island) for name in DEPUTIES}
+            actors = {name: actor for name, actor in found.items() if actor is not None}
+            # The deputies may belong to another island that has taken the name.
+            if actors and holds_name(self._island, self.coordinator):
+                self.deputies = {name: self._peer(name, actor) for name, actor in actors.items()}
+                self._is_deputy_suspected = False
         except (ValueError, RayError, OSError, RuntimeError):
             pass
         except Exception:
             if ray.is_initialized():  # otherwise Ray was shut down in the meantime
                 raise
+
+    def _peer(self, name: str, actor: Any) -> Any:
+        """Return a peer for a deputy, keeping the known one and its line for the same actor."""
+        known = self.deputies.get(name)
+        if known is not None and actor_id(known) == actor_id(actor):
+            return known
+        deputy = Peer(actor, self.coordinator.credentials)
+        # Ray resolves an actor's address on the first call, so make one now.
+        deputy.request(ReportDeputy()).ignore()
+        return deputy

@@ -270,7 +270,7 @@ class RayLink(RayConnection):
 
     def relayed_citizen(self, id: str) -> RelayedCitizen | None:
         """See `Link.relayed_citizen`."""
-        for relay in (self.relay, self.failover.deputy):
+        for relay in (self.relay, *self.failover.deputies.values()):
             if relay is not None and relay.line is not None and ASK_CITIZEN in relay.line.methods:
                 return RelayedCitizen(relay, id)
         return None

@@ -127,14 +127,14 @@ def _root_among(island: str, credentials: Credentials) -> str | None:
     return roots.pop() if len(roots) == 1 else None
 
 
-def holds_name(island: str, coordinator: Any) -> bool:
-    """Return whether this coordinator still holds the island's name.
+def holds_name(island: str, relay: Any, name: str = COORDINATOR) -> bool:
+    """Return whether this coordinator still holds the island's name, or a deputy its own `name`.
 
-    If so, it has held the name since it started, and every actor found under that name before this
-    call belongs to its island. May raise Ray errors or `RayNotInitialised`.
+    If a coordinator does, it has held the name since it started, and every actor found under that
+    name before this call belongs to its island. May raise Ray errors or `RayNotInitialised`.
     """
-    found = find_named(COORDINATOR, island)
-    return found is not None and actor_id(found) == actor_id(coordinator)
+    found = find_named(name, island)
+    return found is not None and actor_id(found) == actor_id(relay)
 
 
 def replaced(island: str) -> IslandReplaced:

@@ -159,7 +159,7 @@ async def process_answers(address: RayAddress, limit_s: float) -> bool:
 
 
 class RelayNodeProbe:
-    """Calls `on_cut_off` when the deputy's node is reachable but the coordinator's is not.
+    """Calls `on_cut_off` when a deputy's node is reachable but the coordinator's is not.
 
     Used on the clients' event loop.
     """
@@ -192,21 +192,21 @@ class RelayNodeProbe:
                 self._ports[line] = await remeasure_port(port)
         await asyncio.sleep(MEASURE_INTERVAL_S)
 
-    def check(self, coordinator: Line | None, deputy: Line | None) -> None:
+    def check(self, coordinator: Line | None, *deputies: Line) -> None:
         """Start a probe if the line to the coordinator is silent."""
-        if coordinator is None or deputy is None or coordinator.silent_s < ECHO_AFTER_S:
+        if coordinator is None or coordinator.silent_s < ECHO_AFTER_S:
             return
-        port, deputy_port = self._ports.get(coordinator), self._ports.get(deputy)
-        apart = coordinator.address[0] != deputy.address[0]
-        if port and deputy_port and apart and (self._probing is None or self._probing.done()):
-            self._probing = spawn(self._probe(coordinator, port, deputy_port))
+        apart = (line for line in deputies if line.address[0] != coordinator.address[0])
+        port, others = self._ports.get(coordinator), [*filter(None, map(self._ports.get, apart))]
+        if port and others and (self._probing is None or self._probing.done()):
+            self._probing = spawn(self._probe(coordinator, port, others))
 
-    async def _probe(self, line: Line, port: Port, deputy_port: Port) -> None:
+    async def _probe(self, line: Line, port: Port, deputy_ports: Sequence[Port]) -> None:
         clock = asyncio.get_running_loop().time
         echoed = send_echo(line)
         sent_at = clock()
         await asyncio.sleep(ECHO_AFTER_S)
-        silent = () if echoed.is_set() else await silent_ports((port, deputy_port))
+        silent = () if echoed.is_set() else await silent_ports((port, *deputy_ports))
         # A saturated link delays the echo and the probe, but other responses still arrive.
         has_received = clock() - sent_at > line.silent_s
         if port in silent and not (echoed.is_set() or has_received):

@@ -1,4 +1,4 @@
-"""Queries to the coordinator, which its deputy answers while the coordinator is lost."""
+"""Queries to the coordinator, which a deputy answers while the coordinator is lost."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ _ResultOf = Callable[[Any, float], Any]
 class Query:
     """An in-flight query. See `Link.query`.
 
-    The deputy responds with None unless it has itself found that the coordinator is lost. A client
-    that merely has a bad connection to the coordinator therefore keeps waiting for it.
+    A deputy responds with None unless it acts for the coordinator. A client that merely has a bad
+    connection to the coordinator therefore keeps waiting for it.
     """
 
     def __init__(self, failover: Failover, query: str | Request[Any], *arguments: Any) -> None:
         self._failover = failover
-        self._deputy_call: Any = None
+        self._deputy_calls: dict[Any, Any] = {}  # by deputy
         coordinator = failover.coordinator
         if isinstance(query, str):
             self._call = getattr(coordinator, query).remote(*arguments)
@@ -68,32 +68,43 @@ class Query:
             wait_s = _TURN_S
 
     def _ask_deputy(self, result_of: _ResultOf, limit_s: float) -> Any:
-        """Return the deputy's answer, or None if it has none within `limit_s` seconds."""
-        deputy, answer = self._failover.deputy, None
-        if deputy is None:
-            self._failover.look_for_deputy()
-            return None
-        self._deputy_call = self._deputy_call or deputy.request(self._for_deputy)
-        try:
-            answer = result_of(self._deputy_call, limit_s)
-        except NoAnswer:
-            return None
-        except (CallFailed, NotAdmitted, UpgradeNeeded):
-            pass  # only the coordinator's errors count
-        self._deputy_call = None
-        return answer
+        """Return a deputy's answer, or None if none has one within `limit_s` seconds."""
+        deputies, calls = self._failover.deputies.values(), self._deputy_calls
+        self._failover.look_for_deputy()  # one may have been started or replaced
+        for deputy in deputies:
+            calls[deputy] = calls.get(deputy) or deputy.request(self._for_deputy)
+        for deputy in deputies:
+            try:
+                if (answer := result_of(calls[deputy], limit_s / len(deputies))) is not None:
+                    return answer
+            except NoAnswer:
+                continue
+            except (CallFailed, NotAdmitted, UpgradeNeeded):
+                pass  # only the coordinator's errors count
+            del calls[deputy]
+        return None
 
 
 async def answer_of_deputy(failover: Failover, query: AskDeputy, limit_s: float) -> Any:
-    """Ask only the deputy, from an event loop. See `Link.ask_deputy`."""
-    deputy = failover.deputy
-    if deputy is None:
-        failover.look_for_deputy()
-        return None
-    try:
-        async with asyncio.timeout(limit_s):
+    """Ask only the deputies, from an event loop. See `Link.ask_deputy`."""
+
+    async def ask(deputy: Any) -> Any:
+        try:
             return await deputy.request(query)
-    except (RayError, PaxosError, TimeoutError) as error:  # only the coordinator's errors count
-        if isinstance(translate_error(error), ProcessEnded):
-            failover.on_deputy_ended(deputy)
-        return None
+        except (RayError, PaxosError) as error:  # only the coordinator's errors count
+            if isinstance(translate_error(error), ProcessEnded):
+                failover.on_deputy_ended(deputy)
+            return None
+
+    failover.look_for_deputy()
+    calls = [asyncio.ensure_future(ask(deputy)) for deputy in failover.deputies.values()]
+    try:
+        for call in asyncio.as_completed(calls, timeout=limit_s):
+            if (answer := await call) is not None:
+                return answer
+    except TimeoutError:
+        pass
+    finally:
+        for pending in calls:
+            pending.cancel()
+    return None

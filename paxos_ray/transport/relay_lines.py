@@ -1,6 +1,6 @@
-"""A client's lines to its island's two relays: the coordinator and its deputy.
+"""A client's lines to its island's relays: the coordinator and its deputies.
 
-The deputy is called only while the coordinator is unavailable, but it is then needed immediately,
+A deputy is called only while the coordinator is unavailable, but it is then needed immediately,
 so its line is opened in advance.
 """
 
@@ -27,6 +27,7 @@ from paxos_ray.transport.rpc import translate_error
 from paxos_ray.transport.worker_process import process_tree
 from paxos_ray.wire.reports import DeputyReport, Progress
 from paxos_ray.wire.requests import ReportDeputy
+from paxos_ray.wire.settings import DEPUTIES, DEPUTY
 
 CHECK_AFTER_S = 0.5
 """How long to wait for a response before checking a line, and the interval between checks."""
@@ -36,6 +37,8 @@ ECHO_GRACE_S = 0.05
 
 POLL_INTERVAL_S = 1.0
 """How often to check whether the deputy, or a dead coordinator's successor, has been found."""
+
+REPLACED_CHECK_INTERVAL_S = 5.0
 
 RECONNECT_DELAY_S = 0.1
 MAX_RECONNECT_DELAY_S = 30.0
@@ -61,7 +64,7 @@ async def _deputy_report(deputy: Peer) -> DeputyReport:
 
 
 class RelayLines:
-    """Maintains and checks both lines. Used on the clients' event loop.
+    """Maintains and checks the lines. Used on the clients' event loop.
 
     `failover` returns the current relays, and `connected` returns whether this process can still
     call them.
@@ -72,7 +75,7 @@ class RelayLines:
         self._connected = connected
         self.node_probe = RelayNodeProbe()
         self._checked_at = float("-inf")
-        self._deputy_found = asyncio.Event()
+        self._found = {name: asyncio.Event() for name in DEPUTIES}
         self.session: Position | None = None
         """The argument of the last `report_session` call."""
         self._reported: dict[Line, Position] = {}
@@ -80,7 +83,7 @@ class RelayLines:
         """Set once the first line is open, or is no longer expected."""
 
     async def keep(self, on_lost: Callable[[], None]) -> None:
-        """Keep both lines open. Calls `on_lost` when the coordinator appears to have exited."""
+        """Keep the lines open. Calls `on_lost` when the coordinator appears to have exited."""
 
         def on_cut_off() -> None:
             failover = self._failover()
@@ -90,7 +93,8 @@ class RelayLines:
         self.node_probe.on_cut_off = on_cut_off
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_coordinator_line(on_lost))
-            tasks.create_task(self._keep_deputy_line())
+            for name in DEPUTIES:
+                tasks.create_task(self._keep_deputy_line(name))
 
     async def _keep_coordinator_line(self, on_lost: Callable[[], None]) -> None:
         backoff, ended = Backoff(RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S), None
@@ -117,19 +121,19 @@ class RelayLines:
             except ProcessEnded:
                 ended = coordinator
 
-    async def _keep_deputy_line(self) -> None:
-        backoff = Backoff(2 * POLL_INTERVAL_S, MAX_RECONNECT_DELAY_S)
+    async def _keep_deputy_line(self, name: str) -> None:
+        backoff, found = Backoff(2 * POLL_INTERVAL_S, MAX_RECONNECT_DELAY_S), self._found[name]
 
         async def on_closed(_: Line) -> None:
             await asyncio.sleep(POLL_INTERVAL_S)
 
         while self._connected():
-            deputy = self._failover().deputy
+            deputy = self._failover().deputies.get(name)
             if deputy is None:
-                self._deputy_found.clear()
+                found.clear()
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_INTERVAL_S):
-                        await self._deputy_found.wait()
+                    async with asyncio.timeout(POLL_INTERVAL_S if name == DEPUTY else None):
+                        await found.wait()
                 continue
             try:
                 await deputy.keep_line(
@@ -174,7 +178,7 @@ class RelayLines:
     def in_use(self, relay: Peer) -> bool:
         """Return whether `relay` is still the client's coordinator or deputy."""
         failover = self._failover()
-        return self._connected() and (relay is failover.coordinator or relay is failover.deputy)
+        return self._connected() and relay in (failover.coordinator, *failover.deputies.values())
 
     def check(self, silent_s: float) -> None:
         """Check the current relay's line and the coordinator's node if calls are stalled.
@@ -187,11 +191,13 @@ class RelayLines:
             self._checked_at = time.monotonic()
             _check_line(failover.relay, _coordinator_report if at_coordinator else _deputy_report)
         self.node_probe.refresh(failover.relay.line)
-        if failover.deputy is None:
-            return
-        self._deputy_found.set()  # the node probe needs a line to the deputy
-        if at_coordinator:
-            self.node_probe.check(failover.coordinator.line, failover.deputy.line)
+        deputies = failover.deputies
+        for name, deputy in deputies.items():
+            if deputy.line is None:
+                self._found[name].set()  # the node probe needs a line to a deputy
+        if at_coordinator and deputies:
+            lines = [deputy.line for deputy in deputies.values() if deputy.line is not None]
+            self.node_probe.check(failover.coordinator.line, *lines)
 
 
 def _check_line(relay: Peer, ask_report: _AskReport) -> None:
@@ -253,7 +259,8 @@ class _RelayLinePolicy(LinePolicy):
     async def supervise(self, line: Line) -> None:
         self.lines.report_session(self.lines.session)
         await self.lines.node_probe.measure(line)
-        await line.closed
+        while self.wanted() and not line.closed.done():  # a replaced deputy may be silent
+            await asyncio.wait([line.closed], timeout=REPLACED_CHECK_INTERVAL_S)
 
     @override
     async def on_closed(self, line: Line) -> None:

@@ -58,7 +58,8 @@ class IslandEvent:
         pause_s: For a `pause`, the longest time that a write waited at the coordinator or its
             deputy, or None if no write was waiting. A retried write is timed from its first
             attempt. If the coordinator was also lost, the text says "at least", because the time
-            that clients took to reach the deputy is not measured.
+            that clients took to reach the deputy is not measured. If no relay reached a majority,
+            this is how long that lasted.
         subject: The affected citizen, host, durable actor group or alarm, or `coordinator` for its
             view of the majority. Empty if there is none.
         replaces: The lost citizen or host that a new one replaced.
@@ -86,9 +87,12 @@ class IslandEvent:
     - `pause`: Writes were delayed.
     - `quorum_lost`, `quorum_regained`, `disk`: Writes are waiting for a majority or for disk space,
       or have resumed. If it turns out that only the coordinator was cut off and its deputy kept
-      serving, `quorum_lost` is corrected to a warning, and `down` to `degraded`.
+      serving, `quorum_lost` is corrected to a warning, `down` to `degraded`, and its `pause` to one
+      without `pause_s`.
     - `coordinator`, `deputy`: The coordinator restarted, or clients failed over to the deputy.
+    - `deputy_lost`: A deputy stopped responding and is being replaced.
     - `node_lost`: A citizen's node left the cluster.
+    - `link`: A relay cannot reach a node that other voters can.
     - `launched`, `scaling`, `renewal`, `upgraded`, `backup`, `shutdown`, `resumed`, `recovered`:
       The named operation was performed on the island.
     - `restored`, `data_loss`, `values_lost`, `divergence`: Acknowledged data may have been lost
@@ -251,6 +255,8 @@ AlarmKind = Literal[
     "group_not_started",
     "variable_conflict",
     "coordinator_lost",
+    "link_broken",
+    "government_unstable",
     "coordinator_distant",
     "replica_distant",
     "replica_slow",

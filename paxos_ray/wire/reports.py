@@ -195,6 +195,8 @@ class CitizenReport(NamedTuple):
         level: The feature level of its state. None if it or the coordinator predates 0.17.
         offered_level: See `Introduction.level`.
         keeps_level: See `Introduction`.
+        unattended_s: How long ago the latest long period began and ended in which no relay gave
+            the citizen a turn.
     """
 
     id: str
@@ -254,6 +256,7 @@ class CitizenReport(NamedTuple):
     level: int | None = None
     offered_level: int | None = None
     keeps_level: bool = False
+    unattended_s: tuple[float, float] | None = None
 
     def completed(self, introduction: Introduction | None) -> CitizenReport:
         """Fill in what a citizen before 0.17 omits, and what a coordinator before 0.17 drops."""
@@ -381,6 +384,11 @@ class IslandReport:
     old_package: str = ""  # why a node's release was recently too old for a new citizen
     deputy_node: str | None = None  # None unless the deputy has responded
     deputy_release: str | None = None
+    second_deputy_node: str | None = None
+    second_deputy_release: str | None = None
+    # The IP address of each citizen or deputy that only this relay cannot reach, by ID or name.
+    broken_links: dict[str, str] = field(default_factory=dict)
+    recent_elections: int = 0  # see `Narrator.recent_elections`
 
     @property
     def level(self) -> int | None:

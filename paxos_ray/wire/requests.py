@@ -197,6 +197,16 @@ class ProbeProcess(Request[bool], entry=CITIZEN_SIDE_ENTRY):
     address: RayAddress
 
 
+class ClaimActing(Request[bool], entry=CITIZEN_SIDE_ENTRY):
+    """Asks a voter to let only this `deputy` act for the coordinator, for this many `seconds`.
+
+    The response is False if the voter has already granted that to another deputy.
+    """
+
+    deputy: str
+    seconds: float
+
+
 class CountReads(Request[int], entry=CITIZEN_ENTRY):
     """Asks how many reads the citizen has served without the leader."""
 

@@ -16,6 +16,11 @@ from paxos_ray.wire.urls import redacted_repr
 
 COORDINATOR = "coordinator"
 DEPUTY = "deputy"
+SECOND_DEPUTY = "deputy/2"
+DEPUTIES = DEPUTY, SECOND_DEPUTY
+"""The deputies' names, in the order in which clients try them."""
+
+RELAYS = COORDINATOR, *DEPUTIES
 CITIZEN = "citizen/"
 HOST = "host/"
 STARTER = "starter/"
@@ -37,6 +42,9 @@ SWEEP_INTERVAL_S = 1.0
 
 DEPUTY_IDLE_TIMEOUT_S = 5.0
 """The deputy stops relaying this long after the last client call."""
+
+INFORM_INTERVAL_S = 5.0
+"""How often a deputy is sent the list of citizens even without changes, in case it restarted."""
 
 _NAMESPACE = "paxos_ray/"
 

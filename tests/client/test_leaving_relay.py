@@ -14,12 +14,12 @@ from paxos_ray.transport.failover import CHECK_AFTER_S, Failover
 
 
 def test_a_client_leaves_a_coordinator_that_is_about_to_restart():
-    coordinator = Mock()
+    coordinator = Mock(line=None)
     answered = Future()
     answered.set_result(1)
     coordinator.alive.remote().future.side_effect = [answered, Future()]
     failover = Failover("shop", coordinator)
-    failover.deputy = Mock()
+    failover.deputies = {"deputy": Mock()}
     assert not failover.choose_relay(CHECK_AFTER_S, lost=False)
     link = Mock(relay=coordinator, fail_over=failover.choose_relay, end=lambda: None)
     retries = Retries(Mock(link=link), Mock(open=[], overdue=lambda now: []), lambda: 0.0)
@@ -31,10 +31,11 @@ def test_a_client_leaves_a_coordinator_that_is_about_to_restart():
 
 
 def test_a_client_leaves_a_deputy_that_was_replaced():
-    coordinator = Mock()
+    coordinator = Mock(line=None)
     coordinator.alive.remote().future.side_effect = Future  # its checks are answered too late
     failover = Failover("shop", coordinator)
-    failover.relay = failover.deputy = deputy = Mock()
+    failover.deputies = {"deputy": (deputy := Mock())}
+    assert failover.choose_relay(0.0, lost=True)
     link = Mock(coordinator=coordinator, relay=deputy, end=lambda: None)
     link.fail_over = failover.choose_relay
     retries = Retries(Mock(link=link), Mock(open=[], overdue=lambda now: []), lambda: 0.0)

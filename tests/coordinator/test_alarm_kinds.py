@@ -64,6 +64,12 @@ CASES = [
     ),
     (replace(report(), distance="far"), "coordinator_distant", "the distant coordinator"),
     (replace(report(), unusable_files={"b": "x"}), "file_unusable", "an unusable file of b"),
+    (
+        replace(report(), node="n", broken_links={"b": "10.0.0.2", "deputy": "10.0.0.2"}),
+        "link_broken",
+        "the link between the nodes at n and 10.0.0.2",
+    ),
+    (replace(report(), recent_elections=10), "government_unstable", "the repeated elections"),
     (replace(report(), old_package="x"), "release_too_old", "the old package on a node"),
     *(
         (from_program(name), kind, name)

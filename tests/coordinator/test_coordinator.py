@@ -10,13 +10,14 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from paxos_ray.coordinator import coordinator as coordinator_module
+from paxos_ray.coordinator import deputies as deputies_module
 from paxos_ray.coordinator import deputy as deputy_module
 from paxos_ray.coordinator import relay as relay_module
 from paxos_ray.coordinator.coordinator import Coordinator
 from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.membership import membership as membership_module
 from paxos_ray.coordinator.relay import Relay
-from paxos_ray.wire.settings import Autoscale, Settings, TargetSize
+from paxos_ray.wire.settings import DEPUTY, Autoscale, Settings, TargetSize
 from paxos_ray.wire.signing import NO_SECRET
 
 LIMIT_S = 60.0
@@ -31,7 +32,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
         run=forever, here="", all=[], refresh=AsyncMock(), choose=lambda *_: None
     )
     monkeypatch.setattr(membership_module, "Nodes", lambda *_: nowhere)
-    for module in (coordinator_module, deputy_module):
+    for module in (coordinator_module, deputy_module, deputies_module):
         monkeypatch.setattr(module, "SWEEP_INTERVAL_S", 0.0)
 
 
@@ -70,23 +71,12 @@ def fails_first(times: int) -> Any:
 
 def test_appointing_a_deputy_is_retried_until_it_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
-        appoint, appointed = fails_first(3)
+        appoint, _ = fails_first(3)
         monkeypatch.setattr(deputy_module, "appoint", appoint)
-        monkeypatch.setattr(membership_module.Membership, "shaped", True)
-        informed: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-
-        async def inform(_: object, deputy: Any, __: object) -> bool:
-            if not informed.done():  # the coordinator also appoints a deputy by itself
-                informed.set_result(deputy.actor)
-            return False
-
-        monkeypatch.setattr(deputy_module, "inform", inform)
+        monkeypatch.setattr(deputies_module, "actor_record", AsyncMock())
         started = await coordinator()
-        appointing = asyncio.ensure_future(started._appoint())
         async with asyncio.timeout(LIMIT_S):
-            await appointed.wait()
-            assert await informed == "done"
-            await appointing
+            assert (await started._deputies.appoint(DEPUTY)).actor == "done"
         await close(started._router)
 
     asyncio.run(run())
@@ -97,15 +87,16 @@ def test_a_new_island_delays_its_deputy_only_without_a_second_node(
     node: str | None, is_delayed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sleep = AsyncMock()
-    monkeypatch.setattr(coordinator_module, "asyncio", SimpleNamespace(sleep=sleep))
-    monkeypatch.setattr(deputy_module, "inform", AsyncMock(return_value=False))
-    founder = Mock(_is_new=True, _appointed=AsyncMock())
+    patched = SimpleNamespace(sleep=sleep, gather=asyncio.gather)
+    monkeypatch.setattr(coordinator_module, "asyncio", patched)
+    deputies = Mock(appoint=AsyncMock(), keep=AsyncMock(), node_for=lambda _: node)
+    founder = Mock(_is_new=True, _deputies=deputies)
     founder._membership.nodes.here = "here"
-    founder._relays.deputy_node.return_value = node
     asyncio.run(Coordinator._appoint(founder))
     delays_s = [call.args[0] for call in sleep.await_args_list]
     assert (coordinator_module.DEPUTY_DELAY_S in delays_s) == is_delayed
-    assert founder._appointed.await_count == (1 if is_delayed else 2), "once before it is shaped"
+    assert deputies.appoint.await_count == (not is_delayed), "it starts before the island is shaped"
+    deputies.keep.assert_any_await(DEPUTY)
 
 
 async def sweeps_of_a_coordinator(sweep: Any) -> Any:

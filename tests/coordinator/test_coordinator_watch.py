@@ -9,7 +9,7 @@ from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 from paxos_ray.coordinator import coordinator_watch
 from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
-from paxos_ray.coordinator.witnesses import Verdict, ask_witnesses
+from paxos_ray.coordinator.relaying.witnesses import Verdict, ask_witnesses
 from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.requests import Briefing
 from paxos_ray.wire.signing import NO_SECRET
@@ -204,7 +204,7 @@ def test_the_watch_ends_when_the_island_is_shut_down(world):
 )
 def test_only_a_majority_of_the_voters_can_confirm_a_loss(responses, verdict, monkeypatch):
     limit_s = SOON_S if verdict is Verdict.LOST else 0.2
-    monkeypatch.setattr("paxos_ray.coordinator.witnesses.RESPONSE_TIMEOUT_S", limit_s)
+    monkeypatch.setattr("paxos_ray.coordinator.relaying.witnesses.RESPONSE_TIMEOUT_S", limit_s)
 
     def witness(response):
         async def request(_):

@@ -7,18 +7,18 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from ray.exceptions import ActorDiedError, RayError
+from ray.exceptions import RayError
 
-from paxos_ray.coordinator.deputy import Deputy, inform
+from paxos_ray.coordinator.deputies import Deputies
+from paxos_ray.coordinator.deputy import Deputy
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.membership.relay_placement import RelayPlacement
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.rpc import ANSWER
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.requests import ReportDeputy
-from paxos_ray.wire.settings import Settings, TargetSize
+from paxos_ray.wire.settings import DEPUTY, Settings, TargetSize
 from tests.coordinator.fake_citizens import Silent
 from tests.support.soon import until_async
 from tests.transport.ports import port
@@ -78,6 +78,19 @@ def test_a_deputy_calls_each_citizen_once_and_forgets_removed_ones() -> None:
     asyncio.run(play())
 
 
+def test_a_deputy_switches_to_the_new_actor_of_a_restarted_voter() -> None:
+    async def play() -> None:
+        deputy = Deputy("shop", "republic", Settings(5, 3))
+        for actor in (Actor(), Actor()):
+            informing = asyncio.ensure_future(deputy.know(citizens_of(actor)))
+            await all_that_is_ready()
+            actor.calls[0].set_result(None)
+            await informing
+            assert deputy._citizens == {"citizen 0": actor}
+
+    asyncio.run(play())
+
+
 def test_a_citizen_that_hangs_is_called_once() -> None:
     """More calls would remain pending as long as the first."""
 
@@ -104,20 +117,14 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
         router, informed = Router("shop", Settings()), asyncio.Event()
 
         async def know(_: object) -> object:
-            if killed:
-                raise ActorDiedError
             informed.set()
             return "here", set()
 
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
         membership = Membership(router, TargetSize(1, 3))
         membership.nodes.update([Node(id, "", "", 1.0) for id in ("here", *others)])
-        informing = asyncio.ensure_future(
-            inform(router, deputy, RelayPlacement(router, membership, None))
-        )
+        informing = asyncio.ensure_future(Deputies(router, membership)._inform(DEPUTY, deputy))
         await informed.wait()
-        await until_async(lambda: killed or not ended)
-        router.changed.notify()
         await until_async(lambda: informing.done() is ended)
         assert killed == ["the deputy"] * ended
         informing.cancel()
@@ -153,8 +160,8 @@ def test_a_deputy_stays_for_a_client_that_could_not_find_another(
             ip, number = machine.address
             record = {"NodeManagerAddress": ip, "NodeManagerPort": number, "Alive": is_listed}
             monkeypatch.setattr("ray.nodes", lambda: [record])
-            placement = RelayPlacement(router, membership, None)
-            assert await placement.on_deputy(deputy, "here", {ip}) is is_replaced
+            deputies = Deputies(router, membership)
+            assert await deputies.on_answer(DEPUTY, deputy, "here", {ip}) is is_replaced
         router.close()
 
     asyncio.run(play())

@@ -14,6 +14,7 @@ EXAMPLES: list[Request[Any]] = [
     requests.ReportStatus(with_digest=True),
     requests.ExchangeEvents(events=EVENTS, since=("copy", 3)),
     requests.ProbeProcess(address=("node", 10_002)),
+    requests.ClaimActing(deputy="7f3a", seconds=3.0),
     requests.CountReads(),
     requests.ReadKeptLog(since=Position(2, 7), id="b", cookie="bb"),
     requests.BeginSnapshot(streamed=True),

@@ -16,7 +16,7 @@ from paxos_ray.transport.failover import CHECK_AFTER_S, CHECK_TIMEOUT_S, DEPUTY_
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_internals import without_auto_init
 from paxos_ray.wire.errors import RayNotInitialised
-from paxos_ray.wire.settings import DEPUTY
+from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
 from paxos_ray.wire.signing import NO_SECRET
 
 
@@ -27,6 +27,7 @@ class FakeRelay:
         self._actor_id = uuid.uuid4().bytes
         self.answers = True
         self.alive = self.known = self
+        self.line = None
         self.asked: list[Future[int]] = []
 
     def remote(self, *_: object) -> FakeRelay:
@@ -49,6 +50,7 @@ class Scene:
         monkeypatch.setattr(failover.time, "monotonic", lambda: self.now)
         monkeypatch.setattr(failover.ray, "is_initialized", lambda: True)
         monkeypatch.setattr(failover.ray, "get_actor", self.get_actor)
+        self.second: FakeRelay | None = None
         self.named = self.coordinator  # the actor with the coordinator's name
         self.failover = Failover("island", self.coordinator)
 
@@ -62,7 +64,10 @@ class Scene:
         return repeat
 
     def get_actor(self, name: str, namespace: str) -> FakeRelay:
-        return self.deputy if name == DEPUTY else self.named
+        found = {DEPUTY: self.deputy, SECOND_DEPUTY: self.second}.get(name, self.named)
+        if found is None:
+            raise ValueError(name)
+        return found
 
     @property
     def relay(self) -> Any:
@@ -103,9 +108,36 @@ def test_a_client_returns_to_the_coordinator_when_that_is_back(scene: Scene) -> 
     scene.lose_the_coordinator()
     assert not scene.choose_relay(0.0)
     scene.coordinator.answers = True
-    while scene.relay is scene.deputy:
-        assert not scene.choose_relay(0.0), "the deputy answers the calls that it has"
+    while not scene.choose_relay(0.0):  # the deputy may never answer the calls that it has
+        assert scene.relay is scene.deputy
         assert scene.now < 110.0, "earlier checks are not waited for"
+    assert scene.relay is scene.coordinator
+
+
+def test_a_client_tries_both_deputies_in_turn(scene: Scene) -> None:
+    scene.second = FakeRelay()
+    scene.lose_the_coordinator()
+    for expected in (scene.second, scene.coordinator):
+        assert scene.choose_relay(DEPUTY_TIMEOUT_S)
+        assert scene.relay is expected
+
+
+def test_a_client_follows_a_deputy_that_was_replaced_on_a_silent_node(scene: Scene) -> None:
+    scene.lose_the_coordinator()
+    scene.deputy = FakeRelay()
+    while not scene.choose_relay(0.0):
+        assert scene.now < 110.0
+    assert scene.relay is scene.deputy
+
+
+def test_an_outage_does_not_slow_down_the_next_failover(scene: Scene) -> None:
+    scene.coordinator.answers = False
+    for _ in range(6):  # neither relay responds, so the timeouts grow
+        assert scene.choose_relay(0.0, lost=True) or scene.choose_relay(0.0, lost=True)
+        assert scene.choose_relay(1_000.0)
+    for _ in range(int(10 * failover.CALM_S) + 1):
+        scene.choose_relay(0.0)
+    scene.lose_the_coordinator()
 
 
 def test_a_client_returns_to_the_coordinator_if_the_deputy_does_not_respond(scene: Scene) -> None:

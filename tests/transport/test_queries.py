@@ -1,7 +1,6 @@
 """A query to the coordinator, which the deputy answers only while it acts for the coordinator."""
 
 import asyncio
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -22,7 +21,7 @@ def relays(from_coordinator, from_deputy):
     for call in (coordinator.survey.remote(), coordinator.request()):
         call.wait.side_effect = from_coordinator
     deputy.request.return_value.wait.side_effect = from_deputy
-    return SimpleNamespace(coordinator=coordinator, relay=coordinator, deputy=deputy)
+    return Mock(coordinator=coordinator, relay=coordinator, deputy=deputy, deputies={"1": deputy})
 
 
 def test_a_responsive_coordinator_costs_no_call_to_the_deputy():
@@ -44,6 +43,13 @@ def test_a_deputy_without_a_response_does_not_hide_the_coordinators_response(out
     failover = relays([SILENT, SILENT, "report"], [outcome, outcome])
     assert Query(failover, "survey").wait(SOON_S) == "report"
     assert failover.deputy.request.call_count == (1 if outcome is SILENT else 2)
+
+
+@pytest.mark.parametrize("outcome", [None, SILENT])
+def test_the_second_deputy_responds_if_the_first_is_idle_or_lost(outcome):
+    failover = relays([SILENT], [outcome])
+    failover.deputies["2"] = relays([], ["report"]).deputy
+    assert Query(failover, "survey").wait(SOON_S) == "report"
 
 
 def test_a_dead_coordinator_is_reported_even_if_a_deputy_would_respond():

@@ -67,7 +67,7 @@ def test_a_line_is_closed_if_it_is_silent_or_leads_to_another_process(
         coordinator, deputy = Relay("coordinator"), Relay("deputy")
         link = RayLink("rome", coordinator)
         relay = coordinator if to == "coordinator" else deputy
-        link.failover.deputy, link.failover.relay = deputy, relay
+        link.failover.deputies, link.failover.relay = {"deputy": deputy}, relay
         link.failover.choose_relay = lambda *_: False  # type: ignore[method-assign]
         relay.line = line = await connect(await server.listen("127.0.0.1"), SOON_S)
         relay.address = line.address if fault != "elsewhere" else ("127.0.0.1", 1, b"another")
@@ -114,11 +114,11 @@ def test_the_line_to_a_new_deputy_opens_without_waiting_for_a_poll(
 
     async def scenario() -> None:
         coordinator, deputy = [await ServingRelay().start() for _ in range(2)]
-        failover: Any = SimpleNamespace(coordinator=coordinator, relay=coordinator, deputy=None)
+        failover: Any = SimpleNamespace(coordinator=coordinator, relay=coordinator, deputies={})
         lines = RelayLines(lambda: failover, lambda: True)
         keeping = asyncio.create_task(lines.keep(lambda: None))
         await until_async(lambda: coordinator.line)
-        failover.deputy = deputy
+        failover.deputies = {"deputy": deputy}
         lines.check(0.0)
         await until_async(lambda: deputy.line)
         keeping.cancel()
@@ -137,11 +137,11 @@ def test_lines_follow_the_relays_and_a_lost_coordinator_is_reported(
 
     async def scenario() -> None:
         first, successor, deputy = [await ServingRelay().start() for _ in range(3)]
-        failover: Any = SimpleNamespace(coordinator=first, relay=first, deputy=None)
+        failover: Any = SimpleNamespace(coordinator=first, relay=first, deputies={})
         lines = RelayLines(lambda: failover, lambda: True)
         keeping = asyncio.create_task(lines.keep(lambda: losses.append(None)))
         await until_async(lambda: first.line)
-        failover.deputy = deputy
+        failover.deputies = {"deputy": deputy}
         await until_async(lambda: deputy.line)
 
         cut = {first.line, deputy.line}

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.coordinator.witnesses import Verdict, ask_witnesses
+from paxos_ray.coordinator.relaying.witnesses import Verdict
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.transport.hosts import HostPeer
 from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers
@@ -82,7 +82,4 @@ class HostProbes:
 
     async def is_reachable_by_voters(self, address: RayAddress) -> bool:
         """Return whether a process is alive although this relay cannot reach it."""
-        government, members = self._router.government, self._router.members
-        voters = () if government is None else government.parliament
-        witnesses = [members[id].citizen for id in voters if id in members and members[id].able]
-        return await ask_witnesses(witnesses, len(voters), address) is Verdict.REACHABLE
+        return await self._router.links.ask_voters(address) is Verdict.REACHABLE

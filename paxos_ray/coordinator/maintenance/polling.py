@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from paxos_ray.coordinator.maintenance.samples import QueueMeter, SampleHistory, Second
-from paxos_ray.coordinator.relaying.quorum import missing_voters
+from paxos_ray.coordinator.relaying.quorum import reaches_majority
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.retry import spawn
 from paxos_ray.wire.reports import IslandReport, Sample
@@ -53,16 +53,11 @@ class Poller:
         seconds: list[Second] = []
         while True:
             await asyncio.sleep(SAMPLE_INTERVAL_S)
-            seconds.append(self.meter.take(time.monotonic(), time.time(), self._has_majority()))
+            has_majority = reaches_majority(self._router.government, self._router.members)
+            seconds.append(self.meter.take(time.monotonic(), time.time(), has_majority))
             if poll.done() and (self._is_wanted or len(seconds) >= SAMPLES_PER_SURVEY):
                 self._is_wanted = False
                 poll, seconds = spawn(self._poll(seconds)), []
-
-    def _has_majority(self) -> bool:
-        government, members = self._router.government, self._router.members
-        if government is None:
-            return False
-        return 2 * len(missing_voters(government, members)) < len(government.parliament)
 
     async def _poll(self, seconds: list[Second]) -> None:
         try:

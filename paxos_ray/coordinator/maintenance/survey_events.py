@@ -15,6 +15,7 @@ import ray
 from typing_extensions import override
 
 from paxos_ray.coordinator.maintenance.health_events import HealthEvents
+from paxos_ray.coordinator.maintenance.unattended_pauses import record_unattended_pause
 from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.reports import IslandReport
@@ -72,6 +73,7 @@ class SurveyEvents(HealthEvents):
         if self.ready.is_set():
             self._check_processes(report)
             self._check_nodes(report)
+            record_unattended_pause(self._events, report)
             super().on_report(report)
 
     def _record_restart(self) -> None:

@@ -12,7 +12,10 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
+
+from ray.exceptions import RayError
 
 from paxos_ray.citizen.recovery import precedes
 from paxos_ray.coordinator.membership import placement
@@ -24,11 +27,12 @@ from paxos_ray.coordinator.membership.renewal import Renewal
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S
 from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
-from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.members import Member, find
 from paxos_ray.coordinator.relaying.quorum import missing_voters
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.retry import spawn
+from paxos_ray.transport.node_probes import is_node_silent
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.events import counted, sentence
@@ -38,6 +42,7 @@ from paxos_ray.wire.settings import TargetSize
 log = logging.getLogger("paxos_ray")
 
 _CHECK_INTERVAL_S = 0.5
+_FIND_INTERVAL_S = 2.0
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
 _MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, regardless of file size
 _LAUNCH_BURST = 4  # this many lost citizens are replaced immediately
@@ -72,6 +77,8 @@ class Membership:
         """Returns whether a live citizen may leave now, given whether others are leaving."""
         self._file_bytes = 0  # the size of the largest file in the last survey
         self._no_quorum_at = -math.inf  # when a majority was last missing
+        self._only_adds = False
+        self._finding: asyncio.Task[None] | None = None
         self._restarts = VoterRestarts(router, lambda: self.target, self.nodes)
 
     # -- the target ---------------------------------------------------------------------------
@@ -102,7 +109,7 @@ class Membership:
             router.narrator.on_target()
 
     async def introduce(self, member: Member) -> Introduction | None:
-        """Send a citizen the target size and return its introduction.
+        """Exchange the latest target size with a citizen, and return its introduction.
 
         Returns None if the citizen does not respond or has a different cluster ID.
         """
@@ -112,6 +119,7 @@ class Membership:
         if introduction is None or router.reject_if_foreign(member, introduction.identity.republic):
             return None
         router.on_introduced(member, introduction)
+        self.target = max(self.target, introduction.target)
         return introduction
 
     @property
@@ -177,9 +185,16 @@ class Membership:
 
     # -- reconciliation -----------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Run forever, reconciling with the target periodically and after each change."""
+    async def run(self, only_adds: bool = False) -> None:
+        """Run forever, reconciling with the target periodically and after each change.
+
+        An acting deputy passes `only_adds`. It knows nothing about renewals, and the leader removes
+        lost citizens on its own.
+        """
         router, seen = self._router, -1
+        self._only_adds = only_adds
+        if only_adds:  # the coordinator may have launched citizens that have not joined yet
+            self._find_others()
         while True:
             seen = await router.changed.wait(seen, _CHECK_INTERVAL_S)
             try:
@@ -207,30 +222,51 @@ class Membership:
         else:
             self._no_quorum_at = now
             await self._restarts.restart(government)
+        if now - self._no_quorum_at < _FIND_INTERVAL_S * 2:  # this relay may have been cut off
+            self._find_others()
         alive = [id for id in _seniority(government) if id in router.members]
         alive = [id for id in alive if id not in self._leaving and self._is_alive(id)]
         self._failed.intersection_update(government.citizens)
         alive = [id for id in alive if id not in self._failed]
-        self._remove_failed(government, alive)
         if not self._alive:
             self._inherit_vacancies(government, alive)
         self._note_losses(alive, now)
-        # A stored island's leader waits a long time for a silent newcomer.
-        if router.settings.storage is not None:
-            for id in government.constituents:
-                is_lost = id in router.members and id not in (*alive, *self._leaving)
-                if is_lost and id not in government.acclimated:
-                    self._leave(id, "is being removed")
+        if not self._only_adds:
+            self._remove_failed(government, alive)
+            self._remove_lost_newcomers(government, alive)
+            self.renewal.abandon_if_unattended()
+            self._move(alive)
         arriving = [id for id in joining.pending if id not in government.citizens]
-        self.renewal.abandon_if_unattended()
-        self._move(alive)
         wanted = self.target.citizens + (self._moving is not None)
-        if has_majority:  # otherwise no citizen can join
+        # Without a majority, no citizen can join. One that Ray has yet to find may be alive.
+        if has_majority and not router.discovery.has_unknown(government.citizens):
             await self._launch(wanted - len(alive) - len(arriving))
+        if self._only_adds:
+            return
         if len(alive) > wanted:  # arriving citizens may never start, so they displace nobody
             await self._shrink(government, alive, len(alive) - wanted)
         if self.shaped:
             self._end_predecessors()
+
+    def _find_others(self) -> None:
+        """Look for citizens that another relay has launched or restarted, in the background."""
+        router = self._router
+
+        async def find_others() -> None:
+            with suppress(RayError, OSError, RuntimeError):  # the head is down
+                router.adopt(await asyncio.to_thread(find, router.island, router.credentials))
+            await asyncio.sleep(_FIND_INTERVAL_S)
+
+        if self._finding is None or self._finding.done():
+            self._finding = spawn(find_others())
+
+    def _remove_lost_newcomers(self, government: Government, alive: list[str]) -> None:
+        """Remove a stored island's silent newcomers, which its leader would await for long."""
+        if self._router.settings.storage is not None:
+            for id in government.constituents:
+                is_lost = id in self._router.members and id not in (*alive, *self._leaving)
+                if is_lost and id not in government.acclimated:
+                    self._leave(id, "is being removed")
 
     async def _shrink(self, government: Government, alive: list[str], surplus: int) -> None:
         """Start removing up to `surplus` of the citizens in `alive`.
@@ -354,16 +390,24 @@ class Membership:
             return
         if not self.nodes.eligible:  # this process has just started
             await self.nodes.refresh()
-        for launched in range(
-            self._launches_allowed(min(missing, MAX_STARTING - joining.starting))
-        ):
+        allowed = self._launches_allowed(min(missing, MAX_STARTING - joining.starting))
+        silent: list[str] = []  # Ray would start a citizen there only after a minute
+        for launched in range(allowed):
             leaving = {*self._leaving, *self._failed, self._moving}
             staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
             place = missing - launched - 1
             may_share = self._vacancies[place] if place < len(self._vacancies) else None
             occupied = [member.node for member in staying]
             without = self._disks.too_small()
-            while node := self.nodes.for_citizen(occupied, self._seats, may_share, without):
+            choose = partial(self.nodes.for_citizen, occupied, self._seats, may_share)
+            while node := choose([*without, *silent]):
+                if node != self.nodes.here and await is_node_silent(node):
+                    silent.append(node)
+                    if self._moving is None or self._moving in self.renewal.ids:
+                        continue
+                    self._moving = None  # this node may have been the reason to move
+                    self._await_silent_node(allowed - launched)
+                    return
                 copying = sum(m.node == node and m.id in joining.pending for m in staying)
                 if await self._disks.has_room(node, copying):
                     break
@@ -371,6 +415,10 @@ class Membership:
                     self._moving = None
                     return
                 without.append(node)
+            is_crowded = 2 * (occupied.count(node or "") + 1) > self._seats
+            if silent and (node is None or (is_crowded and may_share is not None)):
+                self._await_silent_node(allowed - launched)
+                return
             if node is None and without and self.nodes.eligible:
                 self._note_no_room()
                 return
@@ -378,6 +426,14 @@ class Membership:
             self._full_disks = without
             if not await joining.launch(node):
                 return
+
+    def _await_silent_node(self, postponed: int) -> None:
+        """Postpone launches that would give one node a majority, while Ray lists a silent node.
+
+        That node may return, or only its link to this one may be broken.
+        """
+        self._launch_limit.give_back(postponed)
+        self._no_room = "a replacement is waiting for a node that is not responding"
 
     def _note_no_room(self) -> None:
         is_new = not self._no_room
@@ -539,10 +595,10 @@ class Membership:
             if member.dead or member.stopped:
                 router.forget(member)
             elif introduction is not None and introduction.number <= government.number:
-                if introduction.arrived or member.listed:
-                    self._leave(id, "has left the government")
-                else:
+                if not (introduction.arrived or member.listed):
                     joining.welcome(member)
+                elif not self._only_adds:
+                    self._leave(id, "has left the government")
 
     # -- leaving ------------------------------------------------------------------------------
 

@@ -21,6 +21,8 @@ from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
+from paxos_ray.core.government import Government
+from paxos_ray.machines.level import Feature
 from paxos_ray.wire.labels import Selector, selects
 from paxos_ray.wire.reports import Node, NodeClass
 from paxos_ray.wire.settings import Settings
@@ -280,15 +282,41 @@ def best_class(nodes: Sequence[Node]) -> list[Node]:
     return [node for node in nodes if node.node_class == best]
 
 
-def for_deputy(nodes: Sequence[Node], citizens: Collection[str], coordinator: str) -> list[Node]:
-    """Return the suitable nodes for a deputy.
+def for_deputy(
+    nodes: Sequence[Node],
+    citizens: Collection[str],
+    relays: Collection[Node],
+    voters: Collection[str] | None = None,
+) -> list[Node]:
+    """Return the suitable nodes for a deputy, given the nodes of the relays that outrank it.
 
-    The deputy must not fail together with the coordinator. To avoid the coordinator's node, it
-    accepts a worse one if citizens keep that node running anyway.
+    The deputy must not fail together with them. To avoid their nodes, it accepts a worse one if
+    citizens keep that node running anyway. If the nodes of the `voters` are given, it prefers one
+    of them, and then a zone with few relays.
     """
-    best = best_class(nodes)
-    with_citizens = [node for node in nodes if node.id in citizens]
-    return best_class([n for n in (*best, *with_citizens) if n.id != coordinator]) or best
+    best, taken = best_class(nodes), {node.id for node in relays}
+    kept = [node for node in nodes if node in best or node.id in citizens]
+    apart = best_class([node for node in kept if node.id not in taken])
+    if voters is None or not apart:
+        return apart or best
+    zones = Counter(node.zone for node in relays)
+    drawbacks = {node: (node.id not in voters, zones[node.zone]) for node in apart}
+    fewest = min(drawbacks.values())
+    return [node for node in apart if drawbacks[node] == fewest]
+
+
+def needs_second_deputy(
+    government: Government | None, seats: int, level: int, lacks_relay: bool = False
+) -> bool:
+    """Return whether an island with this many `seats` for voters needs a third relay.
+
+    It does if it can survive the loss of two nodes, or if it `lacks_relay` because the other two
+    cannot reach each other.
+    """
+    citizens = () if government is None else government.citizens.values()
+    nodes = len({citizen.properties.get("node") for citizen in citizens})
+    is_useful = nodes > 1 if lacks_relay else seats >= 5 and nodes >= 3
+    return is_useful and level >= Feature.THIRD_RELAY
 
 
 def for_host(nodes: Sequence[Node], citizens: Collection[str]) -> list[Node]:

@@ -28,3 +28,7 @@ class RateLimit:
         granted = min(wanted, int(self._tokens))
         self._tokens -= granted
         return granted
+
+    def give_back(self, unused: int) -> None:
+        """Return tokens that were taken but not used."""
+        self._tokens += unused

@@ -1,9 +1,8 @@
-"""Moves the deputy and the coordinator off nodes that are draining or worse than others.
+"""Moves the coordinator off a node that is draining or worse than others.
 
-The deputy is idle, so it is killed and a new one is started on a better node. The coordinator must
-remain the same actor, because its permanent death tells clients that the island has shut down.
-Instead, it asks Ray to restart it on the best node that its options allow (see
-`nodes.relay_options`). It also moves off a slow node (see `eviction`).
+The coordinator must remain the same actor, because its permanent death tells clients that the
+island has shut down. It therefore asks Ray to restart it on the best node that its options allow
+(see `nodes.relay_options`). It also moves off a slow node (see `eviction`).
 """
 
 from __future__ import annotations
@@ -11,8 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Collection
-from functools import partial
+from collections.abc import Awaitable, Callable
 
 import ray
 from ray.exceptions import RayError
@@ -21,26 +19,16 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.distance import CoordinatorDistance, PlacedDeputy
 from paxos_ray.coordinator.membership.eviction import end_placeholder, occupy_after_exit
 from paxos_ray.coordinator.membership.membership import Membership
-from paxos_ray.coordinator.membership.nodes import lost_nodes
-from paxos_ray.coordinator.membership.placement import Needs, Suitable
-from paxos_ray.coordinator.membership.rate_limit import RateLimit
+from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.slow_citizens import SlowCitizens
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.retry import Deadline
-from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.probes import measure_port
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.events import IslandEvent
-from paxos_ray.wire.settings import DEPUTY_IDLE_TIMEOUT_S
 
 CHECK_INTERVAL_S = 0.25
 DEPUTY_TIMEOUT_S = 2.0
 """How long the coordinator waits for its deputy to start relaying before it leaves."""
-
-DEPUTY_MOVE_BURST = 4
-DEPUTY_MOVE_INTERVAL_S = 30.0
-"""After a burst, a deputy moves at most once per interval, in case Ray puts it back."""
 
 SLOW_MOVE_INTERVAL_S = 600.0
 """The minimum time between coordinator moves off a slow node. The next node may be no better."""
@@ -53,61 +41,26 @@ Announce = Callable[[str], Awaitable[None]]
 
 
 class RelayPlacement:
-    """Runs in the coordinator and decides where the island's relays should run."""
+    """Decides where the coordinator should run.
 
-    def __init__(self, router: Router, membership: Membership, slow: SlowCitizens) -> None:
+    `deputy` returns the first deputy while it is responding and well placed.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        membership: Membership,
+        slow: SlowCitizens,
+        deputy: Callable[[], PlacedDeputy | None],
+    ) -> None:
         self._slow = slow
         self._router = router
         self._membership = membership
         self._nodes = membership.nodes
         self._needs = Needs(router.settings.num_cpus, router.settings.label_selector)
-        self._deputy: PlacedDeputy | None = None  # set while it is well placed and responding
-        self.last_deputy: PlacedDeputy | None = None
-        """The deputy that responded most recently."""
-        self.distance = CoordinatorDistance(router, lambda: self._deputy)
+        self._deputy = deputy
+        self.distance = CoordinatorDistance(router, deputy)
         self._holds_cpus = True
-        self._keep_deputy = Deadline(0)
-        self._deputy_moves = RateLimit(DEPUTY_MOVE_INTERVAL_S, asyncio.get_running_loop().time)
-        self._deputy_moves.refill(DEPUTY_MOVE_BURST)
-
-    # -- the deputy ---------------------------------------------------------------------------
-
-    def _for_deputy(self) -> Suitable:
-        citizens = self._membership.homes()
-        return partial(placement.for_deputy, citizens=citizens, coordinator=self._nodes.here)
-
-    def keep_deputy_briefly(self) -> None:
-        """Postpone moving the deputy, which may still be serving the clients of a restart."""
-        self._keep_deputy = Deadline(2 * DEPUTY_IDLE_TIMEOUT_S)
-
-    def deputy_node(self, without: Collection[str] = ()) -> str | None:
-        """Choose the node for a new deputy, except for the nodes in `without`."""
-        homes = self._membership.homes()
-        return self._nodes.choose(self._needs, self._for_deputy(), homes, without)
-
-    async def on_deputy(
-        self, deputy: Peer, node: str | None = None, clients: Collection[str] = ()
-    ) -> bool:
-        """Process the deputy's latest response and return whether to replace it.
-
-        `node` is the node that it reported, or None if it did not respond. `clients` holds its
-        clients' addresses.
-        """
-        nodes = self._nodes
-        if node is not None:
-            self.last_deputy = PlacedDeputy(deputy, node)
-        should_leave = node is not None and nodes.should_leave(
-            node, self._needs, self._for_deputy()
-        )
-        self._deputy = None if node is None or should_leave else PlacedDeputy(deputy, node)
-        if not should_leave or not self._keep_deputy.expired:
-            return False
-        may_stay = any(each.id == node for each in self._needs.eligible(nodes.all))
-        if may_stay and await _is_any_cut_off_from_ray(clients):
-            return False  # a cut-off client could not find the new deputy
-        return bool(self._deputy_moves.take(1))
-
-    # -- the coordinator ----------------------------------------------------------------------
 
     def pending_move(self) -> str | None:
         """Return the event ID of the move that the coordinator should make now, if any.
@@ -116,7 +69,7 @@ class RelayPlacement:
         once.
         """
         nodes, needs = self._nodes, self._needs
-        if self._deputy is None or not nodes.confirmed:
+        if self._deputy() is None or not nodes.confirmed:
             return None
         if self._holds_cpus and not any(n.id == nodes.here and n.draining for n in nodes.all):
             return None  # created by an earlier release; could not restart on a full cluster
@@ -158,9 +111,10 @@ class RelayPlacement:
             await asyncio.sleep(CHECK_INTERVAL_S)
             move = self.pending_move() if self._membership.is_calm else None
         self._membership.may_move = lambda: False
-        assert self._deputy is not None
+        deputy = self._deputy()
+        assert deputy is not None
         with contextlib.suppress(RayError, NotAdmitted, TimeoutError):  # clients wake it, too
-            await asyncio.wait_for(self._deputy.peer.alive.remote(), DEPUTY_TIMEOUT_S)
+            await asyncio.wait_for(deputy.peer.alive.remote(), DEPUTY_TIMEOUT_S)
         await announce(move)
         if move.startswith(_SLOW_MOVE):
             # If this fails, the coordinator restarts on the same node.
@@ -168,12 +122,3 @@ class RelayPlacement:
                 await occupy_after_exit(self._router.island, self._nodes.here)
         await asyncio.sleep(_FLUSH_DELAY_S)
         await asyncio.to_thread(ray.kill, actor, no_restart=False)
-
-
-async def _is_any_cut_off_from_ray(addresses: Collection[str]) -> bool:
-    """Return whether any of these IP addresses is still up though Ray declared it dead."""
-    if not addresses:
-        return False
-    lost = await asyncio.to_thread(lost_nodes)
-    probes = [measure_port((ip, port)) for ip, port in lost.items() if ip in addresses]
-    return any(await asyncio.gather(*probes))

@@ -15,10 +15,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from paxos_ray.wire.events import IslandEvent
+from paxos_ray.wire.events import IslandEvent, duration
 
 COORDINATOR_VIEW = "coordinator"
-"""The subject of the `quorum_lost` and `quorum_regained` events that a coordinator records."""
+"""The subject of a coordinator's `quorum_lost`, `quorum_regained` and `pause` events."""
 
 _MARGIN_S = 2.0  # relays notice the same change at different times, and by different clocks
 _EARLIER_S = 0.001
@@ -30,7 +30,7 @@ _CORRECTED: dict[str, dict[str, Any]] = {
     "down": {"kind": "degraded", "text": f"The island is degraded. {_CUT_OFF}"},
 }
 
-RELEVANT_KINDS = frozenset({*_CORRECTED, "quorum_regained", "deputy"})
+RELEVANT_KINDS = frozenset({*_CORRECTED, "quorum_regained", "deputy", "pause"})
 """The kinds of events whose arrival can lead to a correction."""
 
 
@@ -44,6 +44,7 @@ def corrections(events: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
             period = [each for each in events if lost.time - _MARGIN_S <= each.time <= event.time]
             if _deputy_had_majority(period, event.time):
                 yield from _corrected(period[period.index(lost) :])
+                yield from _corrected_pauses(events, lost.time, event.time)
             lost = None
 
 
@@ -51,6 +52,22 @@ def _deputy_had_majority(period: Sequence[IslandEvent], until: float) -> bool:
     """Return whether the deputy found a majority well before `until` and never lost it."""
     has_served = any(event.kind == "deputy" and event.time < until - _MARGIN_S for event in period)
     return has_served and sum(event.kind == "quorum_lost" for event in period) == 1
+
+
+def _corrected_pauses(
+    events: Sequence[IslandEvent], since: float, until: float
+) -> Iterator[IslandEvent]:
+    """Yield replacements for the coordinator's pauses that overlap the time of its isolation."""
+    for event in events:
+        if event.kind == "pause" and event.subject == COORDINATOR_VIEW and event.pause_s:
+            if event.time - event.pause_s < until - _MARGIN_S and event.time > since:
+                title = "Writes continued through the deputy."
+                text = (
+                    f"{title} Only those that could reach nothing but the isolated coordinator "
+                    f"waited, for {duration(event.pause_s)}."
+                )
+                earlier = event.time - _EARLIER_S
+                yield replace(event, time=earlier, text=text, title=title, pause_s=None)
 
 
 def _corrected(period: Sequence[IslandEvent]) -> Iterator[IslandEvent]:

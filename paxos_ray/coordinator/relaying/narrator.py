@@ -6,9 +6,12 @@ If the coordinator and its deputy both see a change, their events have the same 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from dataclasses import dataclass
 from math import inf
 from typing import Any
+
+import ray
 
 from paxos_ray.coordinator.relaying.event_log import EventLog
 from paxos_ray.coordinator.relaying.isolation import COORDINATOR_VIEW
@@ -20,6 +23,9 @@ from paxos_ray.wire.settings import Settings
 
 NEWCOMER_S = 10.0
 """A citizen that becomes a voter this soon after joining does not cause a second event."""
+
+CALM_S = 10.0
+"""A government that has lasted this long has ended a series of elections."""
 
 
 @dataclass(slots=True)
@@ -47,6 +53,7 @@ class Narrator:
         self._government: Government | None = None
         self._losses: dict[str, _Loss] = {}  # kept until they respond, or are removed and replaced
         self._joined_at: dict[str, float] = {}
+        self._elected_at: deque[float] = deque(maxlen=1_000)
         self._no_quorum_since: float | None = None
         self._has_lacked_quorum = False
         self._pauses = PauseMeter(queue, self._record_pause)
@@ -98,6 +105,10 @@ class Narrator:
         if before is None:
             self._is_pause_partial |= not self._losses.keys().isdisjoint(government.majority)
         else:
+            is_making_way = not self.leaving.keys().isdisjoint(before.majority)
+            is_planned = is_making_way or self.handover[0] == government.leader
+            if not is_planned and _has_same_members(before, government):
+                self._elected_at.append(self._clock())
             if government.leader != before.leader:
                 self._record_leader(before, government)
             self._record_departures(before, government)
@@ -109,6 +120,20 @@ class Narrator:
             if id in government.citizens or (loss.role and not loss.is_replaced)
         }
 
+    def on_broken_link(self, address: str) -> None:
+        """Record that other nodes can reach the node at this address, but this relay cannot."""
+        relay, here = self._relay, ray.util.get_node_ip_address()
+        title = f"The link between the nodes at {here} and {address} is broken."
+        detail = f"The {relay} on {here} cannot reach {address}, although other voters can."
+        text = f"{title} {detail}"
+        self._events.record("link", "warning", text, title=title, detail=detail, address=address)
+
+    @property
+    def recent_elections(self) -> int:
+        """The number of unplanned elections in the last minute, or 0 if they have stopped."""
+        ages_s = [self._clock() - at for at in self._elected_at]
+        return sum(age_s < 60.0 for age_s in ages_s) if ages_s and ages_s[-1] < CALM_S else 0
+
     def on_target(self) -> None:
         """Note a new target size. Citizens that join because of it are not replacements."""
         for loss in self._losses.values():
@@ -119,6 +144,15 @@ class Narrator:
         self._pauses.sweep()
 
     # -- internals ----------------------------------------------------------------------------
+
+    @property
+    def _relay(self) -> str:
+        return "deputy" if self._events.is_deputy else "coordinator"
+
+    @property
+    def _view(self) -> str:
+        """The subject of the events that only describe what this relay can reach."""
+        return "" if self._events.is_deputy else COORDINATOR_VIEW
 
     def _on_loss(self, id: str) -> None:
         """Record a loss, if the citizen is known to belong to the island."""
@@ -145,7 +179,7 @@ class Narrator:
         voters = government.parliament
         missing = sum(id in self._losses for id in voters)
         has_quorum, since = 2 * missing < len(voters), self._no_quorum_since
-        subject = "" if self._events.is_deputy else COORDINATOR_VIEW
+        subject = self._view
         if not has_quorum and since is None:
             self._no_quorum_since, self._has_lacked_quorum = self._clock(), True
             title = "The only voter is not responding."
@@ -177,7 +211,7 @@ class Narrator:
         if not self._has_lacked_quorum:
             self._events.release()
         is_partial, self._is_pause_partial = self._is_pause_partial, False
-        relay = "deputy" if self._events.is_deputy else "coordinator"
+        relay = self._relay
         if pause_s is None and is_partial:
             return
         # If only this relay has lost a voter, the others keep taking it back into the majority.
@@ -195,9 +229,8 @@ class Narrator:
         else:
             clause = f"Writes paused for {duration(pause_s)}"
             rest = f" (the longest wait at the {relay})"
-        self._events.record(
-            "pause", "info", f"{clause}{rest}.", title=f"{clause}.", pause_s=pause_s
-        )
+        text, title = f"{clause}{rest}.", f"{clause}."
+        self._events.record("pause", "info", text, title=title, pause_s=pause_s, subject=self._view)
 
     def _record_leader(self, before: Government, government: Government) -> None:
         new, old = government.leader, before.leader
@@ -267,6 +300,12 @@ class Narrator:
         fields["address"] = citizen.properties.get("address")
         id, node = citizen.id, citizen.properties.get("node")
         self._events.record(kind, severity, text, citizen=id, node_id=node, subject=id, **fields)
+
+
+def _has_same_members(before: Government, after: Government) -> bool:
+    """Return whether a change of government at most moved voters in and out of the majority."""
+    before_seats = {*before.parliament}, before.constituents, before.acclimated
+    return before_seats == ({*after.parliament}, after.constituents, after.acclimated)
 
 
 def _role(government: Government, id: str) -> str:

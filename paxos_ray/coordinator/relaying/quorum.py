@@ -22,6 +22,10 @@ class Quorum:
         self._grace_s = grace_s
         self._lacking_since: float | None = None
 
+    def missing_s(self, now: float) -> float:
+        """Return how long a majority has been missing, as of the last `check`."""
+        return 0.0 if self._lacking_since is None else now - self._lacking_since
+
     def check(
         self,
         government: Government | None,
@@ -53,6 +57,13 @@ class Quorum:
 def missing_voters(government: Government, members: Mapping[str, Member]) -> list[str]:
     """Return the IDs of the voters that are dead, unknown or unresponsive."""
     return [id for id in government.parliament if id not in members or not members[id].able]
+
+
+def reaches_majority(government: Government | None, members: Mapping[str, Member]) -> bool:
+    """Return whether a majority of the voters is responding."""
+    if government is None:
+        return False
+    return 2 * len(missing_voters(government, members)) < len(government.parliament)
 
 
 def lack_of_room(government: Government | None, members: Mapping[str, Member]) -> str:

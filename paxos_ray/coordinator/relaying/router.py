@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
+from paxos_ray.coordinator.relaying.broken_links import BrokenLinks
 from paxos_ray.coordinator.relaying.citizen_calls import CitizenCalls
 from paxos_ray.coordinator.relaying.discovery import Discovery, SoleRelayDetector
 from paxos_ray.coordinator.relaying.event_log import EventLog
@@ -135,7 +136,14 @@ class Router:
             self.citizens.patience,
             handler.on_disk_wait,
         )
+        self.links = BrokenLinks(
+            self.members,
+            lambda: self.government,
+            settings.ping_ms / 1000,
+            self.narrator.on_broken_link,
+        )
         spawn(self._detector.run())
+        spawn(self.links.run())
 
     # -- calls to the leader ------------------------------------------------------------------
 
@@ -168,6 +176,12 @@ class Router:
     def busy(self) -> bool:
         """Whether a client called recently."""
         return self._loop.time() - self.queue.asked_at < self.pulse_times.busy_s
+
+    @property
+    def may_be_cut_off(self) -> bool:
+        """Whether a majority has been missing for a while, and the network may be the cause."""
+        nodes = {member.node for member in self.members.values()}
+        return len(nodes) > 1 and self._quorum.missing_s(self._loop.time()) >= GRACE_S
 
     def _on_leader_lost(self) -> None:
         """Briefly hold all calls, because the leader is unresponsive or no longer leads."""
@@ -214,7 +228,7 @@ class Router:
 
     def _start_round(self, member: Member, calls: bytes | None) -> None:
         """Run a round for a citizen with these calls."""
-        settled, defers_pulses = self.queue.settled, self._defers_pulses
+        settled, defers_pulses = self.queue.settled, self._defers_pulses(member)
         member.busy, member.turn_started, member.turn_pending = True, True, False
 
         def ended(answered: bool) -> None:
@@ -271,24 +285,26 @@ class Router:
             self._dispatch()
         elif self._ready and (self.queue.waits or self.queue.clients_wait):
             if fruitless:  # a change of government came first, or another relay has the pulse
-                idle_s = OTHER_RELAY_DELAY_S if self._defers_pulses else IDLE_ROUND_DELAY_S
+                idle_s = OTHER_RELAY_DELAY_S if self._defers_pulses(member) else IDLE_ROUND_DELAY_S
                 self.schedule(member, idle_s, sooner=True)
             else:
                 self._run_leader_round(member)
         elif member.turn_pending:
             self.schedule(member, 0.0)
 
-    @property
-    def _defers_pulses(self) -> bool:
-        """Whether this relay leaves all pulses to another one until it knows all citizens.
+    def _defers_pulses(self, member: Member) -> bool:
+        """Return whether this relay leaves a citizen's pulses to another relay.
 
-        See `Discovery`. If no pulse is relayed for `timeout_ms`, it assumes that there is no other
-        relay.
+        It leaves the leader's if it cannot reach the whole majority (see `BrokenLinks`), and all of
+        them until it knows all citizens (see `Discovery`). In the latter case, it assumes that
+        there is no other relay once no pulse has been relayed for `timeout_ms`.
 
         Even pulses between known citizens are left to the other relay. That relay may have launched
         the unknown citizen to replace one that only this relay can still reach, which would
         otherwise keep its seat.
         """
+        if self.links.served and member is self.leader and self.links.defers_to_other_relay():
+            return True
         government = self.government
         unknown = government is not None and self.discovery.has_unknown(government.citizens)
         return unknown and not self._sole_relay.is_alone(self._loop.time())
@@ -330,6 +346,7 @@ class Router:
         turn: TurnResult = unseal(answer) if isinstance(answer, bytes) else answer
         if turn.republic != self.republic and self.reject_if_foreign(member, turn.republic):
             return None
+        has_progressed = member.top != turn.top or bool(turn.results)
         if member.top != turn.top:
             member.top = turn.top
             self.log_grew.notify()
@@ -362,12 +379,16 @@ class Router:
             spawn(self._state_transfer.run(member, turn.donor))
         has_pulse = turn.bundle is None and turn.wakeup_ms == 0 and self._must_send(member)
         self._sole_relay.observe(member.id, has_pulse, self._loop.time())
+        if self.links.served and member is self.leader:
+            self.links.on_leader_turn(member.id, has_pulse and not has_progressed)
         if turn.bundle is not None:  # this round's final response says when the next is due
             member.turn_pending = member.turn_pending or deposed
             return turn
         delay_s = LOADING_INTERVAL_S if self.lacks_state(member) else HEARTBEAT_INTERVAL_S
         if turn.wakeup_ms is not None:
             delay_s = min(delay_s, turn.wakeup_ms / 1000)
+        if self.links.addresses and member is self.leader:  # it may have another relay's calls
+            delay_s = min(delay_s, 2 * OTHER_RELAY_DELAY_S)
         if deposed:
             # Only its last pulse tells the others that they have a new leader.
             self.schedule(member, 0.0)
@@ -440,6 +461,8 @@ class Router:
                     self.schedule(member, self._replication_delay_s(member), sooner=True)
         if before is None or before.leader != government.leader:
             self.queue.resend()
+        if before is not None:
+            self.links.on_government(government)
         self.failure_handler.on_government(government)
         self.narrator.on_government(government)
         self.changed.notify()
@@ -469,6 +492,15 @@ class Router:
         """Replace the member for a citizen that restarted from its file in a new actor."""
         self.members.pop(member.id, None)
         self._on_found(member, is_starting=True)
+
+    def adopt(self, listed: Iterable[Member]) -> None:
+        """Add the citizens among these actors that another relay has launched or restarted."""
+        for member in listed:
+            known = self.members.get(member.id)
+            if known is None and member.id not in self.foreign:
+                self._on_found(member)
+            elif known is not None and known.dead and known.actor_id != member.actor_id:
+                self.on_restarted(member)
 
     async def _report_first_answer(self, member: Member) -> None:
         """Record a citizen's return only once it responds, since startup can be slow or fail."""
@@ -530,6 +562,7 @@ class Router:
         The citizens are waiting for replies and would otherwise consider them lost.
         """
         self._detector.close()
+        self.links.close()
         self.events.close()
         self.discovery.close()
         self.scheduler.close(self.members.values())

@@ -52,6 +52,8 @@ class World:
     def get_actor(self, name: str, namespace: str) -> Any:
         if name == COORDINATOR:
             return self.coordinator
+        if not name.startswith(CITIZEN):
+            raise ValueError(name)
         id = name.removeprefix(CITIZEN)
         citizen: Any = Process(extract=lambda *asked: self._extract(id, *asked))
         citizen._actor_id = id.encode()
@@ -136,7 +138,7 @@ def test_the_deputy_reports_new_entries_only_while_the_coordinator_is_lost(
     world = connect(World(a=(2, 6)))
     coordinator = world.coordinator.answers["holders"] = Mock(side_effect=[TimeoutError, ("a",)])
     deputy = Mock(request=AsyncMock(side_effect=[("a",), ("a",), None]))
-    world.reader._link.failover.deputy = deputy  # type: ignore[attr-defined]
+    world.reader._link.failover.deputies = {"deputy": deputy}  # type: ignore[attr-defined]
     for coordinator_calls in (1, 1, 1, 2):
         world.reader.cursor.citizen = None
         assert world.read()

@@ -12,7 +12,7 @@ import pytest
 from paxos_ray.coordinator.maintenance import host_environments, host_probes, hosts
 from paxos_ray.coordinator.maintenance.host_moves import HostMoves
 from paxos_ray.coordinator.membership.placement import Needs
-from paxos_ray.coordinator.witnesses import Verdict
+from paxos_ray.coordinator.relaying.witnesses import Verdict
 from paxos_ray.wire.reports import Node
 from tests.durable.group_summary import SUMMARY
 from tests.support.soon import SOON_S
@@ -49,12 +49,10 @@ def test_a_suspect_is_removed_without_rays_control_service(monkeypatch):
     ("nodes", "verdict", "stays"),
     [("a", Verdict.REACHABLE, True), ("a", Verdict.LOST, False), ("ab", Verdict.REACHABLE, False)],
 )
-def test_a_host_behind_a_broken_link_stays_only_if_it_fits_no_other_node(
-    nodes, verdict, stays, monkeypatch
-):
-    monkeypatch.setattr(host_probes, "ask_witnesses", AsyncMock(return_value=verdict))
+def test_a_host_behind_a_broken_link_stays_only_if_it_fits_no_other_node(nodes, verdict, stays):
     membership = Mock(nodes=Mock(all=[Node(id, "", "", 1.0) for id in nodes]))
     supervisor = hosts.HostSupervisor(router(), membership)
+    supervisor._router.links.ask_voters = AsyncMock(return_value=verdict)
     supervisor._needs["carts"], supervisor._homes["h-1"] = Needs(), ("carts", "a")
     assert asyncio.run(supervisor._must_stay("carts", "h-1", ("host", 1))) is stays
 
@@ -91,6 +89,7 @@ def test_a_host_without_an_introduction_is_given_up_only_when_probes_fail(
 
     async def main() -> None:
         supervisor, removed = hosts.HostSupervisor(router(), Mock()), asyncio.Future()
+        supervisor._router.links.ask_voters = AsyncMock(return_value=Verdict.LOST)
 
         async def ask(operation) -> None:
             if operation[1] == "actors.remove":

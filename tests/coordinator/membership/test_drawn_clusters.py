@@ -70,9 +70,10 @@ class Model:
 
     def suitable(self, name: str):
         if name == "deputy":
-            return partial(
-                placement.for_deputy, citizens=self.homes(), coordinator=self.tracker.here
-            )
+            relays = [node for node in self.tracker.all if node.id == self.tracker.here]
+            homes = self.homes()
+            voters = homes[: self.seats]
+            return partial(placement.for_deputy, citizens=homes, relays=relays, voters=voters)
         return partial(placement.for_host, citizens=self.homes())
 
     def place(self, name: str) -> None:

@@ -145,9 +145,13 @@ def test_a_process_moves_only_to_capacity_that_has_stayed_free(tracker: Nodes) -
 
 
 def test_a_deputy_takes_a_worse_node_only_if_a_citizen_keeps_that_anyway() -> None:
-    assert ids(placement.for_deputy(mixed("ppg"), ["n0", "n2"], "n0")) == ["n1"]
-    assert ids(placement.for_deputy(mixed("pgg"), ["n0", "n2"], "n0")) == ["n2"]
-    assert ids(placement.for_deputy(mixed("pgg"), ["n0"], "n0")) == ["n0"]
+    def suitable(kinds, citizens):
+        nodes = mixed(kinds)
+        return ids(placement.for_deputy(nodes, citizens, nodes[:1], citizens))
+
+    assert suitable("ppg", ["n0", "n2"]) == ["n1"]
+    assert suitable("pgg", ["n0", "n2"]) == ["n2"]
+    assert suitable("pgg", ["n0"]) == ["n0"]
 
 
 def test_hosts_use_the_nodes_of_citizens_if_all_workers_are_worse_than_the_head() -> None:
