@@ -65,6 +65,8 @@ pytest.register_assert_rewrite(
     "tests.released.evaluation",
     "tests.storage.archives",
     "tests.support.spans",
+    "tests.virtual.faults",
+    "tests.virtual.island",
 )
 
 # Programs that the tests start buffer their output, as they do for users.

@@ -1,0 +1,315 @@
+"""What the relays do for each other, and what they tell the operator. See `tests/virtual`."""
+
+import asyncio
+
+import pytest
+
+from paxos_ray.coordinator.health import alarms_in, health_of
+from paxos_ray.machines.level import Feature
+from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, SECOND_DEPUTY
+from tests.virtual.cluster import HEALTH_CHECKS_S, Handle
+from tests.virtual.faults import (
+    assert_is_complete,
+    keeps_serving,
+    machines_by_role,
+    repair,
+)
+from tests.virtual.island import NAME, play
+from tests.virtual.network import address
+
+pytestmark = pytest.mark.slow
+
+ANY = 100  # governments
+
+
+def cut(island, *roles):
+    machines = machines_by_role(island)
+    lost = [machines[role] for role in roles]
+    for machine in lost:
+        island.network.cut(machine)
+    return lost
+
+
+async def until(condition, limit_s=30.0):
+    async with asyncio.timeout(limit_s):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+
+def citizen_actors(island):
+    return {name for name in island.cluster.names if name.startswith(CITIZEN)}
+
+
+async def alarm_kinds(island):
+    return [alarm.kind for alarm in alarms_in(NAME, await island.report())]
+
+
+# -- which relays there are -----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("citizens", "nodes", "seed"), [(3, 9, 2), (5, 9, 3), (7, 9, 4)])
+def test_relays_start_on_voters_nodes_in_different_zones(citizens, nodes, seed):
+    async def scenario(island):
+        homes = island.relay_machines().values()
+        assert len({*map(island.cluster.zone, homes)}) == len(homes) == min(3, citizens // 2 + 1)
+        assert {*homes} <= {*island.voter_machines()}
+
+    play(scenario, citizens, nodes, seed)
+
+
+@pytest.mark.parametrize(("nodes", "level"), [(1, 0), (2, 0), (5, Feature.THIRD_RELAY - 1)])
+def test_there_is_no_second_deputy_without_the_nodes_or_the_level(nodes, level):
+    async def scenario(island):
+        assert [*island.relay_machines()] == [COORDINATOR, DEPUTY]
+        if level:
+            lost = cut(island, "coordinator")
+            await keeps_serving(island, ANY, lost, seconds=12.0)
+            assert island.acting_machines() and SECOND_DEPUTY not in island.cluster.names
+
+    play(scenario, 5, nodes, kept_level=level)
+
+
+def test_the_second_deputy_comes_and_goes_with_the_fifth_voter():
+    async def scenario(island):
+        await island.scale(5)
+        await until(lambda: SECOND_DEPUTY in island.process_names())
+        await asyncio.sleep(3.0)
+        assert (await island.report()).second_deputy_release is not None
+        await island.scale(3)
+        await until(lambda: SECOND_DEPUTY not in island.process_names())
+        assert SECOND_DEPUTY not in island.cluster.names
+        assert (await island.report()).second_deputy_node is None
+
+    play(scenario, 3, 5)
+
+
+@pytest.mark.parametrize("is_relaying", [False, True])
+def test_the_second_deputy_stops_once_the_coordinator_is_killed_for_good(is_relaying):
+    """Earlier releases kill only the other two relays before the archive's last flush."""
+
+    async def scenario(island):
+        if is_relaying:
+            await keeps_serving(island, ANY, cut(island, "coordinator", "deputy"), seconds=4.0)
+        citizens = island.citizens().values()
+        for name in (COORDINATOR, DEPUTY):
+            island.cluster.kill(Handle(island.cluster.names[name].id))
+        await asyncio.sleep(0.03)
+        top = max(citizen.state.legislator.top for citizen in citizens)
+        await asyncio.sleep(10.0)
+        assert max(citizen.state.legislator.top for citizen in citizens) == top
+        assert not island.relay_machines()
+
+    play(scenario, 5, 5)
+
+
+# -- an acting deputy -----------------------------------------------------------------------------
+
+
+def test_a_deputy_that_was_already_relaying_adopts_the_latest_target():
+    async def scenario(island):
+        machines = machines_by_role(island)
+        island.block(machines["spare1"], machines["coordinator"])  # this client wakes the deputy
+        await asyncio.sleep(2.0)
+        await island.scale(3)
+        await until(lambda: len(citizen_actors(island)) == 3)
+        await asyncio.sleep(3.0)
+        lost = cut(island, "coordinator")
+        await asyncio.sleep(20.0)
+        assert len(citizen_actors(island)) == 4, "it replaces one citizen, not three"
+        assert_is_complete(island, 3, lost)
+
+    play(scenario, 5, 6)
+
+
+def test_an_acting_deputy_leaves_surplus_citizens_to_the_coordinator():
+    async def scenario(island):
+        coordinator = island.cluster.names[COORDINATOR].process
+        target = (await island.report()).progress.target.next(3)
+        for citizen in island.citizens().values():  # the coordinator stalls just after a `scale`
+            citizen.status.introduce(target)
+        coordinator.freeze()
+        await until(island.acting_machines)
+        await asyncio.sleep(10.0)
+        assert len(island.government.citizens) == len(citizen_actors(island)) == 5
+        assert (await island.report(DEPUTY)).progress.target == target
+        coordinator.end()
+        await repair(island, 3, ANY)
+
+    play(scenario, 5, 5)
+
+
+def test_a_citizen_that_the_deputy_has_launched_joins_after_the_coordinator_returns():
+    async def scenario(island):
+        before = citizen_actors(island)
+        lost = cut(island, "coordinator")
+        await until(lambda: citizen_actors(island) - before)
+        await repair(island, 3, ANY, lost)
+
+    play(scenario, 3, 4)
+
+
+def test_the_returning_coordinator_finds_a_citizen_whose_deputy_died_before_it_joined():
+    async def scenario(island):
+        before = citizen_actors(island)
+        cut(island, "coordinator")
+        await until(lambda: citizen_actors(island) - before)
+        for name in (DEPUTY, SECOND_DEPUTY):
+            island.cluster.kill(Handle(island.cluster.names[name].id))
+        await repair(island, 3, ANY, lost=island.network.machines)
+
+    play(scenario, 3, 4)
+
+
+def test_the_second_deputy_takes_over_from_an_acting_one_that_hangs():
+    async def scenario(island):
+        machines = machines_by_role(island)
+        lost = cut(island, "coordinator")
+        await until(island.acting_machines)
+        assert island.acting_machines() == [machines["deputy"]]
+        first = island.cluster.names[DEPUTY].process
+        first.freeze()
+        await until(lambda: machines["second"] in island.acting_machines(), 5.0)
+        first.thaw()
+        await until(lambda: island.acting_machines() == [machines["second"]], 1.0)
+        await keeps_serving(island, ANY, lost, seconds=5.0)
+
+    play(scenario, 5, 5)
+
+
+@pytest.mark.parametrize("supervisor", ["coordinator", "deputy"])
+def test_a_replacement_whose_node_is_lost_while_it_starts_is_launched_elsewhere(supervisor):
+    async def scenario(island):
+        before = citizen_actors(island)
+        lost = cut(island, "voter1" if supervisor == "coordinator" else "coordinator")
+        await until(lambda: citizen_actors(island) - before)
+        (name,) = citizen_actors(island) - before
+        lost.append(island.cluster.names[name].node.machine)
+        island.network.cut(lost[1])
+        await keeps_serving(island, ANY, lost, seconds=15.0)
+        assert_is_complete(island, 3, lost)
+
+    play(scenario, 3, 5)
+
+
+def test_two_of_three_voters_share_a_node_only_once_ray_has_given_up_the_third():
+    async def scenario(island):
+        before = citizen_actors(island)
+        lost = cut(island, "coordinator")
+        await keeps_serving(island, ANY, lost, seconds=HEALTH_CHECKS_S - 5.0)
+        assert citizen_actors(island) == before
+        await keeps_serving(island, ANY, lost, seconds=25.0)
+        assert_is_complete(island, 3, lost)
+        await repair(island, 3, ANY, lost)
+
+    play(scenario, 3, 3)
+
+
+# -- clients --------------------------------------------------------------------------------------
+
+
+def test_calls_return_from_a_lost_deputy_to_a_coordinator_that_only_paused():
+    async def scenario(island):
+        lost = cut(island, "deputy")
+        await asyncio.sleep(1.0)
+        since, coordinator = island.clock(), island.cluster.names[COORDINATOR].process
+        coordinator.freeze()
+        await asyncio.sleep(1.0)
+        coordinator.thaw()
+        await asyncio.sleep(5.0)
+        assert island.longest_wait_s(since, lost) < 1.5
+
+    play(scenario, 3, 4)
+
+
+def test_earlier_outages_do_not_slow_down_a_failover():
+    async def scenario(island):
+        for role in ("coordinator", "deputy", "coordinator"):
+            since, lost = island.clock(), cut(island, role)
+            await keeps_serving(island, ANY, lost)
+            assert island.longest_wait_s(since, lost) < 1.0
+            await repair(island, 3, ANY, lost)
+
+    play(scenario, 3, 3)
+
+
+def test_clients_leave_a_coordinator_that_they_reach_but_the_voters_do_not():
+    async def scenario(island):
+        machines = machines_by_role(island)
+        for role in ("deputy", "voter1"):
+            island.block(machines["coordinator"], machines[role])
+        await keeps_serving(island, 10, [machines["coordinator"]])
+        assert island.longest_wait_s(island.clock() - 10.0, [machines["coordinator"]]) < 0.5
+
+    play(scenario, 3, 3)
+
+
+# -- the status and the events --------------------------------------------------------------------
+
+
+def test_a_broken_link_is_named_instead_of_the_replica_behind_it():
+    async def scenario(island):
+        machines = machines_by_role(island)
+        ends = machines["coordinator"], machines["deputy"]
+        before = citizen_actors(island)
+        island.block(*ends)
+        await keeps_serving(island, 4)
+        health, reason = health_of(NAME, await island.report())
+        assert health == "degraded" and all(address(end) in reason for end in ends), reason
+        assert await alarm_kinds(island) == ["link_broken"]
+        assert await island.events("link")
+        assert citizen_actors(island) == before, "there is no spare node"
+        assert island.relay_machines()[SECOND_DEPUTY] == machines["voter1"], "both ends reach it"
+        await repair(island, 3, ANY)
+
+    play(scenario, 3, 3)
+
+
+def test_a_lost_node_is_not_mistaken_for_a_broken_link():
+    async def scenario(island):
+        await keeps_serving(island, ANY, cut(island, "deputy"), seconds=15.0)
+        assert not await island.events("link") and await alarm_kinds(island) == []
+        assert len(await island.events("deputy_lost")) == 1
+
+    play(scenario, 3, 3)
+
+
+def test_repeated_elections_raise_an_alarm_until_they_stop():
+    async def scenario(island):
+        for _ in range(12):
+            leader = island.cluster.names[CITIZEN + island.government.leader].process
+            leader.freeze()
+            await asyncio.sleep(1.5)
+            leader.thaw()
+            await asyncio.sleep(0.5)
+        assert await alarm_kinds(island) == ["government_unstable"]
+        await asyncio.sleep(15.0)
+        assert await alarm_kinds(island) == []
+
+    play(scenario, 3, 3)
+
+
+def test_an_isolated_coordinator_does_not_claim_that_writes_paused():
+    async def scenario(island):
+        lost = cut(island, "coordinator")
+        await keeps_serving(island, ANY, lost)
+        await repair(island, 3, ANY, lost)
+        pauses = await island.events("pause")
+        assert max(event.pause_s or 0.0 for event in pauses) < 4.0
+        assert any("continued through the deputy" in event.text for event in pauses)
+
+    play(scenario, 3, 3)
+
+
+def test_a_pause_without_any_relay_is_recorded_once():
+    async def scenario(island):
+        relays = [island.cluster.names[name].process for name in (COORDINATOR, DEPUTY)]
+        for process in relays:
+            process.freeze()
+        await asyncio.sleep(20.0)
+        for process in relays:
+            process.end()
+        await asyncio.sleep(20.0)
+        (pause,) = [event for event in await island.events("pause") if (event.pause_s or 0) > 4]
+        assert pause.pause_s == pytest.approx(21.5, abs=1.5)
+
+    play(scenario, 3, 3)
