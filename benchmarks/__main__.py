@@ -14,7 +14,7 @@ from rich.console import Console
 from benchmarks import core as core_figures
 from benchmarks import procession as procession_figures
 from benchmarks import standard as standard_figures
-from benchmarks.report import Report, Value
+from benchmarks.report import TARGETS, Report, Value
 
 app = typer.Typer(help=__doc__, no_args_is_help=True, add_completion=False)
 Json = Annotated[Path | None, typer.Option("--json", help="Write the figures to this file.")]
@@ -529,18 +529,26 @@ def failover(
 
 @app.command()
 def node_loss(json: Json = None, faults: int = 3, only: str = "") -> None:
-    """Measure how long counters, actors and runs wait when one of three nodes is cut off.
+    """Measure how long counters, actors and runs wait when nodes or links are lost. Needs root.
 
-    `--only` takes a comma-separated list of what the node runs: coordinator (and one of two hosts),
-    other (the other host), only_host, and step_and_singleton. Needs root.
+    `--only` takes a comma-separated list. One of three nodes is cut off, and it runs: coordinator
+    (and one of two hosts), other (the other host), only_host, or step_and_singleton. The faults
+    second_loss, both_relays and relay_link use five nodes, and hit etcd too if it is installed.
     """
+    from benchmarks import majority
     from benchmarks.node_loss import KINDS, measure
 
-    kinds = only.split(",") if only else list(KINDS)
-    if not set(kinds) <= set(KINDS):
-        raise typer.BadParameter(f"choose from {', '.join(KINDS)}", param_hint="--only")
+    known = (*KINDS, *majority.KINDS)
+    kinds = only.split(",") if only else list(known)
+    if not set(kinds) <= set(known):
+        raise typer.BadParameter(f"choose from {', '.join(known)}", param_hint="--only")
     console = Console(file=sys.stdout)
-    _finish(measure(console, kinds, faults), console, json)
+    report = Report()
+    for each_known, each_measure in ((KINDS, measure), (majority.KINDS, majority.measure)):
+        if chosen := [kind for kind in kinds if kind in each_known]:
+            for key, values in each_measure(console, chosen, faults).items():
+                (report.figures if key in TARGETS else report.details)[key] = values
+    _finish(report, console, json)
 
 
 @app.command()

@@ -17,7 +17,6 @@ from ray.exceptions import RayError
 from rich.console import Console
 
 import paxos_ray
-from benchmarks.report import TARGETS, Report
 from paxos_ray.transport.scheduling import preferring
 from paxos_ray.wire.settings import COORDINATOR
 from tests.cluster import traffic, work
@@ -31,8 +30,8 @@ SETTLE_S = 3.0
 TIMEOUT_S = 300.0
 
 
-def measure(console: Console, kinds: Sequence[str], faults: int) -> Report:
-    """Inject each kind of fault `faults` times."""
+def measure(console: Console, kinds: Sequence[str], faults: int) -> dict[str, list[float]]:
+    """Inject each kind of fault `faults` times, and return the measurements by name."""
     pauses: dict[str, list[float]] = defaultdict(list)
     with Cluster.up(NODES) as cluster:
         user = cluster.client(HEAD)
@@ -50,10 +49,7 @@ def measure(console: Console, kinds: Sequence[str], faults: int) -> Report:
                     pauses[f"node_loss.{kind}.{what}_s"].append(pause_s)
                 cluster.restore()
                 user.call(work.shutdown, NAME)
-    report = Report()
-    for key, values in pauses.items():
-        (report.figures if key in TARGETS else report.details)[key] = values
-    return report
+    return pauses
 
 
 def _lose_host(cluster: Cluster, user: Client, kind: str) -> dict[str, float]:

@@ -237,6 +237,9 @@ TARGETS = {
         Target("node_loss.coordinator.workflows_s", "the same → runs", "s", 5, True),
         Target("node_loss.other.actors_s", "another host's node cut → actors", "s", 5, True),
         Target("node_loss.other.workflows_s", "the same → runs", "s", 5, True),
+        Target("node_loss.second_loss.counters_s", "a second node cut → counters", "s", 5, True),
+        Target("node_loss.both_relays.counters_s", "both relays cut → counters", "s", 5, True),
+        Target("node_loss.both_relays.actors_s", "the same → actors", "s", 15, True),
     )
 }
 

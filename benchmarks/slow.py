@@ -29,10 +29,10 @@ NAME = "benchmark"
 REACTION_S = 10.0
 MEASURED_S = 3.0
 
-_CLIENT_PORT = 2379
+ETCD_PORT = 2379
 _PEER_PORT = 2380
 
-ETCD_ADDRESSES = [(network.address(machine), _CLIENT_PORT) for machine in MACHINES]
+ETCD_ADDRESSES = [(network.address(machine), ETCD_PORT) for machine in MACHINES]
 
 
 class Replica(NamedTuple):
@@ -127,12 +127,14 @@ def _island(cluster: Cluster, folder: Path) -> Iterator[Subject]:
     user.call(work.shutdown, NAME)
 
 
-def start_etcd(stack: ExitStack, cluster: Cluster, folder: Path) -> list[Server]:
+def start_etcd(
+    stack: ExitStack, cluster: Cluster, folder: Path, machines: Sequence[int] = MACHINES
+) -> list[Server]:
     """Start an etcd member on each machine. `stack` stops them."""
-    peers = {host: f"http://{host}:{_PEER_PORT}" for host, _ in ETCD_ADDRESSES}
+    peers = {host: f"http://{host}:{_PEER_PORT}" for host in map(network.address, machines)}
     servers = []
-    for machine, host in zip(MACHINES, peers, strict=True):
-        command = etcd.command(host, folder, f"http://{host}:{_CLIENT_PORT}", peers)
+    for machine, host in zip(machines, peers, strict=True):
+        command = etcd.command(host, folder, f"http://{host}:{ETCD_PORT}", peers)
         servers.append(Server(stack, folder, host, [*cluster.network.inside(machine), *command]))
     return servers
 
@@ -159,7 +161,7 @@ def increment_for(seconds: float) -> list[float]:
 def put_for(host: str, seconds: float) -> list[float]:
     """Runs in the client. See `Subject.write_for`."""
     grpc: Any = import_module("grpc")
-    with grpc.insecure_channel(f"{host}:{_CLIENT_PORT}", options=etcd.OPTIONS) as channel:
+    with grpc.insecure_channel(f"{host}:{ETCD_PORT}", options=etcd.OPTIONS) as channel:
         put = channel.unary_unary(etcd.METHOD)
 
         def write() -> None:

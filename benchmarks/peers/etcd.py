@@ -144,6 +144,11 @@ def find_leader(addresses: list[tuple[str, int]]) -> int | None:
     return leads.index(True) if any(leads) else None
 
 
+def term(host: str, port: int) -> int:
+    """Return a member's Raft term, which grows with each election."""
+    return int(_status(host, port)["raftTerm"])
+
+
 def _status(host: str, port: int) -> dict[str, Any]:
     """Return a member's status, or an empty dict if it does not respond."""
     connection = HTTPConnection(host, port, timeout=PATIENCE_S)

@@ -72,16 +72,16 @@ def _key_in(slot: int) -> str:
 
 
 class _Traffic:
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, with_actors: bool) -> None:
         island = paxos_ray.attach(name)
-        accounts = island.actors(GROUP)
+        accounts: Any = island.actors(GROUP) if with_actors else None
 
         def deposit(key: str) -> Any:
             return accounts[key].deposit.start().result(TIMEOUT_S)
 
         increment = partial(island.counter(uuid.uuid4().hex).increment, 1, timeout_s=TIMEOUT_S)
         self.callers = [_Caller("counters", increment)]
-        for slot in range(0, SLOTS, SLOT_STRIDE):
+        for slot in range(0, SLOTS, SLOT_STRIDE) if with_actors else ():
             add = partial(accounts[_key_in(slot)].add, timeout_s=TIMEOUT_S)
             self.callers.append(_Caller("actors", add))
             self.callers.append(_Caller("workflows", partial(deposit, _key_in(slot))))
@@ -99,9 +99,9 @@ def deploy(name: str, hosts: int, **options: Any) -> None:
     paxos_ray.attach(name).actors(GROUP, Account, hosts=hosts, progress=False, **options)
 
 
-def begin(name: str) -> None:
+def begin(name: str, with_actors: bool = True) -> None:
     """Start the load, and wait until every caller has a result."""
-    _running[name] = _Traffic(name)
+    _running[name] = _Traffic(name, with_actors)
     pauses_s(name, time.monotonic())
 
 
@@ -140,10 +140,11 @@ def hosts(name: str) -> dict[str, int]:
 
 
 def machine_of_actor(name: str, prefix: str) -> int:
-    """Wait until the island's only actor with this name prefix runs, and return its machine."""
+    """Wait until the island's only actor with this name or prefix runs, and return its machine."""
 
     def running() -> list[str]:
-        ids = map(actor_id, actors_of(name, prefix).values())
+        actors = actors_of(name, prefix)
+        ids = map(actor_id, [actors[""]] if "" in actors else actors.values())
         records = map(ray._private.state.actors, ids)
         return [each["Address"]["NodeID"] for each in records if each["State"] == "ALIVE"]
 

@@ -19,6 +19,7 @@ from paxos_ray import IslandEvent, IslandStatus, StoredIsland
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.requests import ReportDeputy
+from paxos_ray.wire.settings import DEPUTY
 from tests.embedding.clients.orders import Order
 from tests.island.load import Load
 from tests.support import soon
@@ -144,14 +145,25 @@ def coordinator_machine(seen: IslandStatus) -> int:
     return int(node.address.split(".")[2]) - 1
 
 
-def await_deputy(name: str) -> None:
+def voter_machines(seen: IslandStatus) -> list[int]:
+    """Return the machine of each responding voter."""
+    voters = (each for each in seen.citizens if each.seat != "constituent" and each.alive)
+    return [machine_of(seen, voter.id) for voter in voters]
+
+
+def government_number(name: str) -> int:
+    """Return the number of the current government."""
+    return paxos_ray.attach(name).government().number
+
+
+def await_deputy(name: str, deputy_name: str = DEPUTY) -> None:
     """Wait until this process knows a deputy that knows all citizens."""
     island = paxos_ray.attach(name)
     ids = set(island.government().citizens)
     link: Any = island._client.link
 
     def knows_all() -> bool:
-        deputy = link.failover.deputy
+        deputy = link.failover.deputies.get(deputy_name)
         return deputy is not None and ids <= set(
             deputy.request(ReportDeputy()).get(SOON_S).citizens
         )
