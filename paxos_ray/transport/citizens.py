@@ -22,7 +22,7 @@ from paxos_ray.retry import Backoff, spawn
 from paxos_ray.transport.line_rpc import ASK_CITIZEN, Done, send_echo
 from paxos_ray.transport.peer import LinePolicy, Peer, try_connect
 from paxos_ray.transport.ray_internals import actor_id
-from paxos_ray.wire.reports import Introduction
+from paxos_ray.wire.reports import Introduction, LineAddress
 from paxos_ray.wire.signing import Credentials
 
 RECONNECT_DELAY_S = 5.0
@@ -46,6 +46,8 @@ class CitizenPeer(Peer):
 
     def __init__(self, actor: Any, credentials: Credentials) -> None:
         super().__init__(actor, credentials)
+        self.introduction: Any = None
+        """The process's latest introduction, once it has given one."""
         self._called = asyncio.Event()
         self._line_task: asyncio.Task[None] | None = None
 
@@ -67,6 +69,12 @@ class CitizenPeer(Peer):
         if self._line_task is not None:
             self._line_task.cancel()
 
+    async def find_line(self) -> LineAddress | None:
+        """Return where the process accepts lines, if it does. Raises like a call through Ray."""
+        introduction: Introduction = await self.introduce.remote()
+        self.introduction = introduction
+        return introduction.line
+
     async def _keep_line_while_used(self) -> None:
         policy = _OnDemandPolicy(self, self._called)
         await self.keep_line(policy)
@@ -74,10 +82,31 @@ class CitizenPeer(Peer):
             self._line_task = None  # the next call opens another
 
 
+class HostPeer(CitizenPeer):
+    """A proxy for a host. If a line is lost, the caller retries, possibly on another host."""
+
+    repeats_calls = False
+
+    @override
+    async def find_line(self) -> LineAddress | None:
+        if self.introduction is None:
+            return await super().find_line()
+        # A host never restarts, so its line can be reopened while Ray's connection is stuck.
+        address: LineAddress | None = self.introduction.line
+        return address
+
+    def open_line(self) -> None:
+        """Try to open the line now, unless it is open."""
+        if self.line is None:
+            super().close()
+            self._called.set()
+            self._line_task = spawn(self._keep_line_while_used())
+
+
 class _OnDemandPolicy(LinePolicy):
     """Keeps a line open while it is healthy and in use. Every call sets `called`."""
 
-    def __init__(self, citizen: Peer, called: asyncio.Event) -> None:
+    def __init__(self, citizen: CitizenPeer, called: asyncio.Event) -> None:
         super().__init__(Backoff(RECONNECT_DELAY_S, RECONNECT_DELAY_S))
         self.accepts_lines = True
         self._citizen = citizen
@@ -91,13 +120,13 @@ class _OnDemandPolicy(LinePolicy):
     async def connect(self) -> Line | None:
         self._called.clear()
         try:
-            introduction: Introduction = await self._citizen.introduce.remote()
+            address = await self._citizen.find_line()
         except Exception:  # noqa: BLE001 - the citizen has exited or is unreachable
             return None
-        if introduction.line is None:
+        if address is None:
             self.accepts_lines = False
             return None
-        return await try_connect(introduction.line)
+        return await try_connect(address)
 
     @override
     async def supervise(self, line: Line) -> None:

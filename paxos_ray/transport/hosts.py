@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Mapping
+from functools import cache, partial
 from typing import Any
 
 import ray
 
-from paxos_ray.client.event_loop import in_thread, shared_loop
+from paxos_ray.client.event_loop import in_thread, set_outcome, shared_loop
 from paxos_ray.client.interfaces import ProcessEnded, ProcessLost
 from paxos_ray.retry import spawn
-from paxos_ray.transport.citizens import CitizenPeer
+from paxos_ray.transport.citizens import HostPeer
+from paxos_ray.transport.detours import DetouringPeer, Helpers
 from paxos_ray.transport.environments import RayEnvironments
 from paxos_ray.transport.line_rpc import Done
-from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.queries import Query
 from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.transport.starter import Connect
@@ -23,6 +25,7 @@ from paxos_ray.transport.tasks import RayTasks
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.requests import SuperviseHosts
 from paxos_ray.wire.settings import HOST
+from paxos_ray.wire.signing import Credentials
 
 MAX_KNOWN = 1_024
 """The maximum number of hosts that a client caches. It is not notified when a host exits."""
@@ -34,26 +37,15 @@ def _move_value(function: Callable[..., Any], *args: Any) -> Any:
     return function(*args)
 
 
-class HostPeer(CitizenPeer):
-    """A proxy for a host. If a line is lost, the caller retries, possibly on another host."""
+class HostPeers:
+    """The hosts of an island that this process calls. Used on one event loop.
 
-    repeats_calls = False
+    `new_peer` creates the proxy for a host's ID and actor.
+    """
 
-
-class RayHosts(RayTasks):
-    """The `Hosts` of an island on Ray."""
-
-    unheard_errors = None
-
-    def __init__(
-        self,
-        island: str,
-        coordinator: Callable[[], Peer],
-        query: Callable[..., Query],
-        connect: Connect | None,
-    ) -> None:
-        self._island, self._coordinator = island, coordinator
-        self.environments = RayEnvironments(island, coordinator, query, connect)
+    def __init__(self, island: str, new_peer: Callable[[str, Any], HostPeer]) -> None:
+        self._island = island
+        self._new_peer = new_peer
         self._peers: dict[str, HostPeer] = {}
         self._waiting: dict[str, list[tuple[str, tuple[Any, ...], Done]]] = {}
 
@@ -72,6 +64,45 @@ class RayHosts(RayTasks):
         if host not in self._waiting:
             spawn(self._look_up(host))
         self._waiting.setdefault(host, []).append((method, arguments, done))
+
+    def close(self) -> None:
+        """Close the lines to all hosts."""
+        for host in list(self._peers):
+            self._forget(host)
+
+    async def _look_up(self, host: str) -> None:
+        # The host has exited, or Ray's control service is down.
+        with contextlib.suppress(Exception):
+            actor = await in_thread(named, HOST + host, self._island)
+            await in_thread(call_ray, hasattr, actor, "exchange")  # see `RayLink.citizen`
+            if len(self._peers) >= MAX_KNOWN:
+                self._forget(next(iter(self._peers)))
+            self._peers[host] = self._new_peer(host, actor)
+        for method, arguments, done in self._waiting.pop(host):
+            if host in self._peers:
+                self.ask(host, method, arguments, done)
+            else:
+                done(None, ProcessLost(f"Ray cannot find the host {host}"))
+
+    def _forget(self, host: str) -> None:
+        peer = self._peers.pop(host, None)
+        if peer is not None:
+            peer.close()
+
+
+class RayHosts(HostPeers, RayTasks):
+    """The `Hosts` of an island on Ray."""
+
+    unheard_errors = None
+
+    def __init__(
+        self, island: str, helpers: Helpers, query: Callable[..., Query], connect: Connect | None
+    ) -> None:
+        coordinator = self._coordinator = helpers.coordinator
+        super().__init__(
+            island, lambda id, actor: DetouringPeer(id, actor, coordinator().credentials, helpers)
+        )
+        self.environments = RayEnvironments(island, coordinator, query, connect)
 
     def supervise(self) -> None:
         """See `Hosts.supervise`."""
@@ -94,26 +125,18 @@ class RayHosts(RayTasks):
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"ray_options: {error}") from None
 
-    def close(self) -> None:
-        """Close the lines to all hosts."""
-        for host in list(self._peers):
-            self._forget(host)
 
-    async def _look_up(self, host: str) -> None:
-        # The host has exited, or Ray's control service is down.
-        with contextlib.suppress(Exception):
-            actor = await in_thread(named, HOST + host, self._island)
-            await in_thread(call_ray, hasattr, actor, "exchange")  # see `RayLink.citizen`
-            if len(self._peers) >= MAX_KNOWN:
-                self._forget(next(iter(self._peers)))
-            self._peers[host] = HostPeer(actor, self._coordinator().credentials)
-        for method, arguments, done in self._waiting.pop(host):
-            if host in self._peers:
-                self.ask(host, method, arguments, done)
-            else:
-                done(None, ProcessLost(f"Ray cannot find the host {host}"))
+class RelayedHosts(HostPeers):
+    """The hosts to which a relay forwards the calls of clients. See `detours`."""
 
-    def _forget(self, host: str) -> None:
-        peer = self._peers.pop(host, None)
-        if peer is not None:
-            peer.close()
+    async def forward(self, host: str, method: str, arguments: tuple[Any, ...]) -> Any:
+        """Call a host and return its result. This implements `ASK_HOST`."""
+        answer: asyncio.Future[Any] = asyncio.Future()
+        self.ask(host, method, arguments, partial(set_outcome, answer))
+        return await answer
+
+
+@cache
+def relayed_hosts(island: str, credentials: Credentials) -> RelayedHosts:
+    """Return the hosts of the relay that runs in this process."""
+    return RelayedHosts(island, lambda _, actor: HostPeer(actor, credentials))

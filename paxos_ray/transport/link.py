@@ -5,6 +5,7 @@ A link is bound to one incarnation of the island, even if another island later t
 
 from __future__ import annotations
 
+import random
 import threading
 import time
 from collections.abc import Callable
@@ -27,6 +28,7 @@ from paxos_ray.client.waiting_writes import WaitingWrites
 from paxos_ray.core.position import Position
 from paxos_ray.transport import object_refs
 from paxos_ray.transport.citizens import CitizenPeer, CitizenPeers, RelayedCitizen
+from paxos_ray.transport.detours import Helpers
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.hosts import RayHosts
 from paxos_ray.transport.large_values import RayValueStores
@@ -60,6 +62,7 @@ from paxos_ray.wire.settings import CITIZEN, COORDINATOR
 from paxos_ray.wire.signing import Credentials
 
 _RETRY_DELAY_S = 0.02
+_WITNESSES = 3
 
 _ROSTER_TIMEOUT_S = 1.0
 """How long to wait for the coordinator's list of citizens before asking Ray, in seconds."""
@@ -100,7 +103,8 @@ class RayLink(RayConnection):
         process_tree()  # as early as possible, so that more of the subprocesses are marked
         self._relay_lines = RelayLines(lambda: self.failover, lambda: self.end() is None)
         self.value_stores = RayValueStores(self.query, self.citizen)
-        self.hosts = RayHosts(island, lambda: self.coordinator, self.query, reopen)
+        helpers = Helpers(lambda: self.coordinator, self.relays, self._witnesses)
+        self.hosts = RayHosts(island, helpers, self.query, reopen)
         self._use(coordinator)
 
     def _use(self, coordinator: Peer) -> None:
@@ -112,6 +116,11 @@ class RayLink(RayConnection):
     def relay(self) -> Any:
         """The coordinator, or its deputy while the coordinator is unavailable."""
         return self.failover.relay
+
+    def relays(self) -> list[Peer]:
+        """Return the known relays that can forward a call, starting with the current one."""
+        relays = self.relay, self.coordinator, *self.failover.deputies.values()
+        return [relay for relay in dict.fromkeys(relays) if relay is not None]
 
     def query(self, query: str | Request[Any], *arguments: Any) -> Query:
         """See `Link.query`."""
@@ -270,8 +279,8 @@ class RayLink(RayConnection):
 
     def relayed_citizen(self, id: str) -> RelayedCitizen | None:
         """See `Link.relayed_citizen`."""
-        for relay in (self.relay, *self.failover.deputies.values()):
-            if relay is not None and relay.line is not None and ASK_CITIZEN in relay.line.methods:
+        for relay in self.relays():
+            if relay.line is not None and ASK_CITIZEN in relay.line.methods:
                 return RelayedCitizen(relay, id)
         return None
 
@@ -286,6 +295,11 @@ class RayLink(RayConnection):
         except (RayError, OSError, RuntimeError, ValueError):
             return None
         return citizen
+
+    def _witnesses(self) -> list[CitizenPeer]:
+        """Return a few citizens that can probe a host. See `Helpers.citizens`."""
+        ids = self.citizens()
+        return list(filter(None, map(self.citizen, random.sample(ids, min(len(ids), _WITNESSES)))))
 
 
 def _reopen_for_step(

@@ -94,7 +94,10 @@ class Peer:
         if line is not None and method in line.methods:
             call_by_line(line, self.credentials, method, arguments, done)
         else:
-            spawn(forward_outcome(self._by_ray(method, arguments), done))
+            self._submit_without_line(method, arguments, done)
+
+    def _submit_without_line(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        spawn(forward_outcome(self._by_ray(method, arguments), done))
 
     async def _by_ray(self, method: str, arguments: tuple[Any, ...]) -> Any:
         if method == REQUEST:

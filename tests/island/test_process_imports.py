@@ -30,12 +30,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 578, "durable.host durable.runtime"),
+    "launching program": Process("island.launch", 579, "durable.host durable.runtime"),
     "citizen": Process("citizen.actor", 416, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 210, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        603,
+        604,
         "citizen coordinator durable.host.host island storage",
     ),
 }

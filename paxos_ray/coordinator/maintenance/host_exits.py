@@ -15,7 +15,7 @@ from paxos_ray.hosting.host_actor import LINGER_S
 from paxos_ray.machines.actors.calls import Store, StoreCall, change_of
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.retry import spawn
-from paxos_ray.transport.hosts import HostPeer
+from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.wire.settings import HOST

@@ -9,7 +9,7 @@ from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.coordinator.relaying.witnesses import Verdict
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.transport.hosts import HostPeer
+from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal

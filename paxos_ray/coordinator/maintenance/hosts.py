@@ -49,7 +49,7 @@ from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline, spawn
 from paxos_ray.transport import registry
-from paxos_ray.transport.hosts import HostPeer
+from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.node_probes import choose_responsive, raylet_address
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
