@@ -27,6 +27,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Island {{ $labels.island }} was shut down, or its coordinator cannot be started."
+      - alert: HeadUnreachable
+        expr: ray_paxos_ray_alarms{kind=~"head_unreachable"} > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "Island {{ $labels.island }} cannot reach Ray's head, so no process can be replaced. Bring the head back, and do not stop any process or node until then."
       - alert: IslandRefusesCalls
         # `for` is as long as the range, so that a single burst does not fire.
         expr: rate(ray_paxos_ray_calls_refused_total[3m]) > 0

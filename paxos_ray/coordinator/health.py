@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 from paxos_ray.coordinator.network_alarms import election_alarms, link_alarms
+from paxos_ray.coordinator.outages import advice_to_drain, head_alarms, with_caution
 from paxos_ray.core.government import Government
 from paxos_ray.durable.status import (
     alarms_of,
@@ -64,6 +65,14 @@ _MAX_NAMED = 3  # the most citizens named in one reason
 
 def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
     """Return the island's health and a sentence that explains it."""
+    health, reason = _own_health(island, report)
+    if not report.head_silent_s:
+        return health, reason
+    head = "The Ray head is down or unreachable, so no process can be started or replaced."
+    return ("down", f"{head} {reason}") if health == "down" else ("degraded", head)
+
+
+def _own_health(island: str, report: IslandReport) -> tuple[Health, str]:
     government = report.progress.government
     if government is None:
         return "down", "No leader is known, so writes are blocked."
@@ -147,6 +156,7 @@ def alarms_in(island: str, report: IslandReport) -> list[Alarm]:
     citizens = [reports[id] for id in order if id in reports]
     may_lack_hosts = report.groups if report.is_embedded else report.starting_groups
     alarms = (
+        *head_alarms(report),
         *link_alarms(report),
         *election_alarms(report),
         *_foreign_file_alarms(report),
@@ -175,7 +185,7 @@ def alarms_in(island: str, report: IslandReport) -> list[Alarm]:
         ),
         *_environment_alarms(report),
     )
-    distinct = {alarm.name: alarm for alarm in alarms}.values()
+    distinct = {alarm.name: with_caution(alarm, report) for alarm in alarms}.values()
     if report.is_embedded and (directory := report.progress.settings.storage):
         folder = os.path.dirname(directory)
         return [alarm._replace(text=_with_address(alarm.text, folder)) for alarm in distinct]
@@ -266,7 +276,7 @@ def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
         line = (
             f"the coordinator on the node at {addresses.get(report.node, report.node)} is far from "
             f"the voters: {report.distance}. All writes pass through it. Check that node's "
-            "network, or drain the node"
+            f"network. {advice_to_drain(report, report.node)}"
         )
         yield Alarm("coordinator_distant", "the distant coordinator", line)
     for fields in report.slow_citizens:
@@ -276,7 +286,8 @@ def _slow_alarms(report: IslandReport) -> Iterator[Alarm]:
             effect = "Writes wait for it until a faster voter can take its place"
         line = (
             f"replica {slow.id} on the node at {addresses.get(slow.node, slow.node)} is slow: "
-            f"{slow.why}. {effect}. Reduce the load on that node, repair it, or drain it"
+            f"{slow.why}. {effect}. Reduce the load on that node, or repair it. "
+            f"{advice_to_drain(report, slow.node)}"
         )
         if slow.is_distant:
             yield Alarm("replica_distant", f"the distant replica {slow.id}", line)
@@ -346,7 +357,8 @@ def _scrub_alarms(citizens: Iterable[CitizenReport]) -> Iterator[Alarm]:
 def _group_stall_alarms(report: IslandReport) -> Iterator[Alarm]:
     """Yield alarms for durable actors whose pending work has stalled."""
     for name, summary in report.groups.items():
-        yield from stalls_of(status_of(name, summary, report.host_activity), report.silent_hosts)
+        group = status_of(name, summary, report.host_activity)
+        yield from stalls_of(group, report.silent_hosts, is_head_down=bool(report.head_silent_s))
 
 
 def _blocked_step_alarms(report: IslandReport) -> Iterator[Alarm]:

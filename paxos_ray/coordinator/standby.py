@@ -27,6 +27,7 @@ from paxos_ray.coordinator.relay import Relay
 from paxos_ray.coordinator.relaying.witnesses import Verdict, ask_witnesses, claim_lease
 from paxos_ray.retry import spawn
 from paxos_ray.transport import registry
+from paxos_ray.transport.hosts import relayed_hosts
 from paxos_ray.transport.peer import Peer
 from paxos_ray.wire.errors import RELAY_RESTARTING
 from paxos_ray.wire.reports import RayAddress
@@ -159,6 +160,7 @@ class Standby:
         return [Peer(actors[id], self._credentials) for id in voters if id in actors], len(voters)
 
     def _on_briefing(self, briefing: Briefing) -> None:
+        relayed_hosts(self._island, self._credentials).expect(briefing["hosts"])
         now = self._clock()
         if now - self._briefed_at > 2 * SILENCE_S:
             self._briefed_since = now

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import replace
 
+import ray
 from ray.exceptions import RayError
 
 from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
 from paxos_ray.coordinator.membership.distance import PlacedDeputy
 from paxos_ray.coordinator.membership.membership import Membership
+from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import to_rows
-from paxos_ray.wire.reports import CitizenReport, IslandReport, Progress
+from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
 from paxos_ray.wire.requests import ReportDeputy, ReportStatus
 from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
 from paxos_ray.wire.version import __version__
@@ -49,6 +51,7 @@ async def survey(
     """Ask the citizens for their reports, and combine them. See `Coordinator.survey`."""
     started = [m for m in router.members.values() if m.able and m.introduction is not None]
     reports = await asyncio.gather(*(report_of(router, m, digest, limit_s) for m in started))
+    answered = tuple(report for report in reports if report is not None)
     return IslandReport(
         pid=os.getpid(),
         node=membership.nodes.here,
@@ -57,8 +60,8 @@ async def survey(
         calls=router.queue.calls,
         weight=router.queue.weight,
         refused=router.queue.refused,
-        citizen_reports=tuple(report for report in reports if report is not None),
-        nodes=tuple(node.brief() for node in membership.nodes.all),
+        citizen_reports=answered,
+        nodes=_living_nodes(membership.nodes, hosts, answered),
         events=to_rows(router.events.known.events[-EVENTS_IN_STATUS:]),
         writes_held=router.queue.pause_reason,
         stalled_s=router.queue.stalled_s,
@@ -72,7 +75,19 @@ async def survey(
         old_package=membership.joining.old_package,
         broken_links=router.links.addresses.copy(),
         recent_elections=router.narrator.recent_elections,
+        head_silent_s=membership.nodes.head_silent_s,
     )
+
+
+def _living_nodes(
+    nodes: Nodes, hosts: HostSupervisor, citizens: Iterable[CitizenReport]
+) -> tuple[Node, ...]:
+    """Return Ray's nodes, or the ones with responding processes if the head was down all along."""
+    if nodes.all or not nodes.head_silent_s:
+        return tuple(node.brief() for node in nodes.all)
+    addresses = {nodes.here: ray.util.get_node_ip_address(), **hosts.node_addresses()}
+    addresses |= {citizen.node: citizen.address for citizen in citizens}
+    return tuple(Node(id, address, zone="", cpus=0.0) for id, address in addresses.items())
 
 
 async def report_of(

@@ -273,15 +273,19 @@ def methods_in(hosts: Iterable[HostActivity]) -> dict[str, MethodStats]:
     return dict(sorted(totals.items()))
 
 
-def stalls_of(group: ActorsStatus, silent_hosts: Mapping[str, float]) -> Iterator[Alarm]:
+def stalls_of(
+    group: ActorsStatus, silent_hosts: Mapping[str, float], is_head_down: bool = False
+) -> Iterator[Alarm]:
     """Yield an alarm for each reason that a group's queued work is stalled."""
     if silent := [host for host in group.hosts if host.id in silent_hosts]:
         host = silent[0]
+        advice = "If the process is hung, kill it"
+        if is_head_down:
+            advice = "Leave it running, because it cannot be replaced while Ray's head is down"
         line = (
             f"host {host.id} of group {group.name!r} has not responded for "
             f"{silent_hosts[host.id]:,.0f} s, so its actors are blocked. Its process {host.pid} is "
-            "still alive, so a method may be holding Python's global interpreter lock. If the "
-            "process is hung, kill it"
+            f"still alive, so a method may be holding Python's global interpreter lock. {advice}"
         )
         yield Alarm("host_unresponsive", f"a silent host of the actors {group.name!r}", line)
     yield from stall_alarms(group.name, (host.activity for host in group.hosts if host.activity))

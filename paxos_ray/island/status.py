@@ -315,6 +315,7 @@ class IslandStatus:
 
     #### Alarms about the island
 
+    - Ray's head has not responded to the coordinator for 5 s.
     - The coordinator does not respond, and its deputy is acting for it.
     - The coordinator cannot reach a citizen or a deputy that other voters can reach.
     - There were at least ten unplanned elections in the last minute, and they continue.

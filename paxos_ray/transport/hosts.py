@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
 from typing import Any
 
@@ -128,6 +128,20 @@ class RayHosts(HostPeers, RayTasks):
 
 class RelayedHosts(HostPeers):
     """The hosts to which a relay forwards the calls of clients. See `detours`."""
+
+    _expected: frozenset[str] = frozenset()
+
+    def expect(self, hosts: Iterable[str]) -> None:
+        """Call each new host in advance, because the first call to an actor needs Ray's head."""
+        before, self._expected = self._expected, frozenset(hosts)
+        for host in before - self._expected:
+            self._forget(host)
+        for host in self._expected - before:
+            self.ask(host, "introduce", (), lambda *_: None)
+
+    def actor_of(self, host: str) -> Any | None:
+        """Return a host's actor if it has already been looked up."""
+        return self._peers[host].actor if host in self._peers else None
 
     async def forward(self, host: str, method: str, arguments: tuple[Any, ...]) -> Any:
         """Call a host and return its result. This implements `ASK_HOST`."""

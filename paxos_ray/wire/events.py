@@ -254,6 +254,7 @@ AlarmKind = Literal[
     "environment_lost",
     "group_not_started",
     "variable_conflict",
+    "head_unreachable",
     "coordinator_lost",
     "link_broken",
     "government_unstable",

@@ -389,6 +389,7 @@ class IslandReport:
     # The IP address of each citizen or deputy that only this relay cannot reach, by ID or name.
     broken_links: dict[str, str] = field(default_factory=dict)
     recent_elections: int = 0  # see `Narrator.recent_elections`
+    head_silent_s: float = 0.0  # see `Nodes.head_silent_s`
 
     @property
     def level(self) -> int | None:

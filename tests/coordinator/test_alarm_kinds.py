@@ -62,6 +62,7 @@ CASES = [
         "island_nearly_full",
         "the nearly full island",
     ),
+    (replace(report(), head_silent_s=9.0), "head_unreachable", "the unreachable head"),
     (replace(report(), distance="far"), "coordinator_distant", "the distant coordinator"),
     (replace(report(), unusable_files={"b": "x"}), "file_unusable", "an unusable file of b"),
     (

@@ -124,7 +124,7 @@ class Scene:
 
     async def asks_until(self, way: str, method: str = "ping") -> None:
         while await self.ask(method) != way:
-            await asyncio.sleep(0.001)
+            pass
 
     async def retries_until(self, condition: Callable[[], object]) -> None:
         """Keep calling without waiting for results, like a caller whose routes name the host."""

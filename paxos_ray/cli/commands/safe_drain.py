@@ -38,7 +38,7 @@ def wait_until_safe(island: Island, timeout_s: float, digests: bool) -> IslandSt
 
 
 def _why_unsafe(status: IslandStatus) -> str | None:
-    if status.health == "down":
+    if status.health == "down" or "head_unreachable" in status.alarm_kinds:
         return status.health_reason
     if status.underway:
         return "; ".join(status.underway)

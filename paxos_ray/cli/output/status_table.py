@@ -291,7 +291,8 @@ def usage_of(status: IslandStatus, node_id: str) -> Iterator[str]:
         ended = time.strftime("%Y-%m-%d %H:%M", time.localtime(oldest))
         yield f"the last corruption scan ended at {ended}"
     if any(each.lacks_page_sums for each in citizens):
-        yield "some files lack checksums: run `paxos-ray renew`"
+        when = "" if status.health == "healthy" else " once the island is healthy"
+        yield f"some files lack checksums: run `paxos-ray renew`{when}"
     for citizen in citizens:
         if citizen.scrub_pending_s is not None:
             problem = f": {citizen.scrub_problem}" if citizen.scrub_problem else ""

@@ -50,6 +50,7 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline, spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.citizens import HostPeer
+from paxos_ray.transport.hosts import relayed_hosts
 from paxos_ray.transport.node_probes import choose_responsive, raylet_address
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
@@ -137,7 +138,15 @@ class HostSupervisor:
     def silent_hosts(self) -> dict[str, float]:
         """Return the hosts that are alive but long unresponsive, with the seconds for each."""
         now = time.monotonic()
-        return {id: now - at for id, at in self._answered_at.items() if now - at >= STALL_S}
+        silences = {id: now - at for id, at in self._answered_at.items()}
+        for id in silences.keys() - self.activity.keys():  # the first call may need Ray's head
+            silences[id] = min(silences[id], self._nodes.head_up_s)
+        return {id: silent_s for id, silent_s in silences.items() if silent_s >= STALL_S}
+
+    def node_addresses(self) -> dict[str, str]:
+        """Return the IP address of each node whose hosts have responded, by node ID."""
+        known = self.addresses.keys() & self._homes.keys()
+        return {self._homes[id][1]: self.addresses[id][0] for id in known & self._joined}
 
     def starting_groups(self) -> tuple[str, ...]:
         """Return the groups whose first hosts are still starting but not yet overdue."""
@@ -271,7 +280,9 @@ class HostSupervisor:
                     self._events.on_lost(name, id, SILENT, was_watched=True)
                     await self._remove(name, id, None)
                     return
-            actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
+            actor = relayed_hosts(self._router.island, self._router.credentials).actor_of(id)
+            if actor is None:
+                actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
             if actor is None and not has_joined:
                 await asyncio.sleep(
                     backoff.delay_s(backoff.failures - 1) if backoff.failures else 0

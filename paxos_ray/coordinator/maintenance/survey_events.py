@@ -112,6 +112,7 @@ class SurveyEvents(HealthEvents):
                 if "address" in place and place.get("node", "") in untold:
                     self._addresses[place["node"]] = place["address"]
         living = {node.id for node in report.nodes} | {c.node for c in report.citizen_reports}
-        for node in [node for node in self._addresses if node not in living and report.nodes]:
+        is_listed = report.nodes and not report.head_silent_s
+        for node in [node for node in self._addresses if node not in living and is_listed]:
             text = f"Node {self._addresses.pop(node)} left the Ray cluster."
             self._events.record("node_lost", "warning", text, node_id=node, id=f"node_lost {node}")

@@ -11,6 +11,7 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
+from paxos_ray.client.event_loop import in_thread
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.placement import Needs, Suitable
 from paxos_ray.retry import Backoff
@@ -48,6 +49,9 @@ _SLOW = Backoff(60.0, 3_600.0)
 
 CONFIRMED_S = 3.0
 """How long Ray's latest node list counts as fresh."""
+
+HEAD_TIMEOUT_S = 5.0
+"""How long Ray's head can leave a request for the node list unanswered before it counts as down."""
 
 _MAX_LISTED = 10  # the most label values listed in an error
 
@@ -207,6 +211,8 @@ class Nodes:
         self._island = island
         self._clock = clock
         self._seen_at = float("-inf")  # when Ray last listed the nodes
+        self._asked_at: float | None = None  # when it was first asked after that
+        self._head_up_since: float | None = None
         self._lists: deque[tuple[float, dict[str, Node]]] = deque()  # timestamped recent node lists
         self._deaths: dict[str, deque[float]] = {}
         self._slow: dict[str, tuple[float, int]] = {}  # node -> (last slow at, relapse count)
@@ -222,14 +228,20 @@ class Nodes:
 
     async def refresh(self) -> None:
         """Ask Ray which nodes are alive. Keeps the old list if Ray does not respond."""
+        if self._asked_at is None:
+            self._asked_at = self._clock()
         try:
-            self.update(await asyncio.to_thread(living_nodes))
+            # Waiting for a thread of the shared pool would look like an unresponsive head.
+            self.update(await in_thread(living_nodes))
         except (RayError, OSError, RuntimeError) as error:
             log.warning("island %s: cannot list Ray's nodes: %s", self._island, error)
 
     def update(self, nodes: list[Node]) -> None:
         """Replace the list of live nodes."""
         now = self._seen_at = self._clock()
+        if self._head_up_since is None or self.head_silent_s:
+            self._head_up_since = now
+        self._asked_at = None
         self.all = placement.order(nodes, self._island)
         self.eligible = self.needs.eligible(self.all)
         self._lists.append((now, {node.id: node for node in nodes}))
@@ -244,6 +256,19 @@ class Nodes:
         """
         recent = self._clock() - self._seen_at < CONFIRMED_S
         return recent and any(node.id == self.here for node in self.all)
+
+    @property
+    def head_silent_s(self) -> float:
+        """How long Ray's head has not responded, or 0 if that is less than `HEAD_TIMEOUT_S`."""
+        silent_s = 0.0 if self._asked_at is None else self._clock() - self._asked_at
+        return silent_s if silent_s >= HEAD_TIMEOUT_S else 0.0
+
+    @property
+    def head_up_s(self) -> float:
+        """How long Ray's head has been responding without an outage."""
+        if self._head_up_since is None or self.head_silent_s:
+            return 0.0
+        return self._clock() - self._head_up_since
 
     def note_death(self, node: str) -> None:
         """Note that a citizen was lost on this node."""

@@ -270,6 +270,16 @@ tests:
         eval_time: 2m
         exp_samples: [{ value: 1 }]
 
+  - name: HeadUnreachable fires only for its own kind of alarm
+    interval: 1m
+    input_series:
+      - { series: 'ray_paxos_ray_alarms{island="shop", kind="head_unreachable"}', values: 0 1x3 }
+      - { series: 'ray_paxos_ray_alarms{island="shop", kind="run_failed"}', values: 1x4 }
+    promql_expr_test:
+      - expr: count by (kind) (ALERTS{alertname="HeadUnreachable", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{ labels: '{kind="head_unreachable"}', value: 1 }]
+
   - name: AlarmActive skips the kinds that have their own rule
     interval: 1m
     input_series:

@@ -1,0 +1,77 @@
+"""The status tells the truth while Ray's head or a majority of the voters is lost.
+
+The cluster has three worker nodes and Ray's default health checks.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+import pytest
+
+import paxos_ray
+from paxos_ray.durable.activity import STALL_S
+from paxos_ray.wire.settings import COORDINATOR, DEPUTY
+from tests.cluster import storage, traffic, work
+from tests.cluster.conftest import MUST
+from tests.cluster.network import address
+from tests.cluster.nodes import DISK, HEAD
+from tests.support.soon import SOON_S, until
+
+pytestmark = pytest.mark.slow
+
+WORKERS = {1, 2, 3}
+DEFAULT_CHECK_NODES = len(WORKERS)  # see the fixture `lasting`
+
+_islands: dict[str, paxos_ray.Island] = {}
+
+
+def status(name):
+    """Return the status. Only the first call attaches, which needs the head."""
+    if name not in _islands:
+        _islands[name] = paxos_ray.attach(name)
+    return _islands[name].status(timeout_s=SOON_S)
+
+
+def await_status(client, name, condition):
+    return until(
+        lambda: condition(seen := client.call(status, name)) and seen,
+        lambda: client.call(status, name),
+    )
+
+
+@pytest.mark.parametrize("loses_coordinator", [False, True])
+def test_the_status_blames_the_head_and_not_the_hosts(nodes, user, name, loses_coordinator):
+    if not storage.installed() and not os.environ.get(MUST):
+        pytest.skip("redis-server is not installed")
+    nodes.client(1).call(work.launch_stored, name, 3, DISK)
+    nodes.client(1).call(traffic.deploy, name, 3)
+    user.call(work.await_status, name, work.is_settled, 3)
+    coordinator, deputy = (
+        user.call(traffic.machine_of_actor, name, relay) for relay in (COORDINATOR, DEPUTY)
+    )
+    client = nodes.client(deputy)
+    client.call(work.await_deputy, name)
+    client.call(traffic.begin, name)
+    assert client.call(status, name).health == "healthy"
+
+    nodes.kill(HEAD)
+    lost = {coordinator} if loses_coordinator else set()
+    for machine in lost:
+        nodes.kill(machine)
+    await_status(client, name, lambda seen: "head_unreachable" in seen.alarm_kinds)
+    client.call(traffic.pauses_s, name, time.monotonic())
+    if loses_coordinator:
+        time.sleep(STALL_S)  # a host that the deputy had not reached would now count as blocked
+    seen = client.call(status, name)
+    assert seen.health == "degraded" and "head is down" in seen.health_reason
+    assert set(seen.alarm_kinds) <= {"head_unreachable", "coordinator_lost"}
+    living = {node.address for node in seen.nodes if node.alive}
+    assert living >= set(map(address, WORKERS - lost))
+    assert sum(host.activity is not None for host in seen.actors[0].hosts) == len(WORKERS - lost)
+
+    nodes.restore()
+    await_status(client, name, lambda seen: seen.health == "healthy")
+    client.call(traffic.pauses_s, name, time.monotonic())
+    client.call(traffic.end, name)

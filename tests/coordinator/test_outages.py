@@ -1,0 +1,181 @@
+"""What the status says and advises while Ray's head or a majority of the voters is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from paxos_ray.cli.commands.safe_drain import _why_unsafe
+from paxos_ray.cli.output.status_table import usage_of
+from paxos_ray.coordinator import survey
+from paxos_ray.coordinator.health import alarms_in
+from paxos_ray.coordinator.maintenance import hosts
+from paxos_ray.coordinator.membership import nodes as nodes_module
+from paxos_ray.coordinator.membership.nodes import HEAD_TIMEOUT_S, Nodes
+from paxos_ray.coordinator.membership.placement import Needs
+from paxos_ray.durable.activity import STALL_S
+from paxos_ray.island.status import status_from_report
+from paxos_ray.transport import hosts as host_peers
+from paxos_ray.wire.reports import IslandReport
+from tests.coordinator.reports import NODES, report
+from tests.durable.group_summary import SUMMARY
+from tests.support.soon import SOON_S, until_async
+
+GROUP = {"carts": {**SUMMARY, "hosts": [("h-1", 2, "node", 17, 128)]}}
+
+
+def spread(answering: str = "abc", **fields) -> IslandReport:
+    """A report in which each citizen has its own node, which has its name."""
+    given = report(answering, **fields)
+    citizens = tuple(each._replace(node=each.id) for each in given.citizen_reports)
+    return replace(given, citizen_reports=citizens)
+
+
+def without_head(given: IslandReport) -> IslandReport:
+    return replace(given, head_silent_s=12.0)
+
+
+def text_of(kind: str, given: IslandReport) -> str:
+    (text,) = [alarm.text for alarm in alarms_in("shop", given) if alarm.kind == kind]
+    return text
+
+
+# -- the head -------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def nodes(monkeypatch):
+    """`Nodes` with a clock that the test sets."""
+    monkeypatch.setattr("ray.get_runtime_context", lambda: Mock(get_node_id=lambda: "here"))
+    clock = Mock(return_value=0.0)
+    return Nodes("shop", Needs(), clock), clock
+
+
+@pytest.mark.parametrize("fails", [False, True], ids=["hangs", "fails"])
+def test_the_head_is_silent_from_the_first_unanswered_request(nodes, monkeypatch, fails):
+    (tracker, clock), is_up = nodes, threading.Event()
+
+    def living_nodes():
+        if not is_up.wait(0 if fails else SOON_S):
+            raise OSError("no connection")
+        return list(NODES)
+
+    async def scenario():
+        tracker.update(list(NODES))
+        clock.return_value = 100.0
+        assert (tracker.head_silent_s, tracker.head_up_s) == (0, 100)
+        requests = []
+        for waited_s in (HEAD_TIMEOUT_S - 1, HEAD_TIMEOUT_S):
+            assert not tracker.head_silent_s
+            requests.append(asyncio.ensure_future(tracker.refresh()))
+            await asyncio.sleep(0)
+            clock.return_value = 100 + waited_s
+        assert (tracker.head_silent_s, tracker.head_up_s) == (HEAD_TIMEOUT_S, 0)
+        is_up.set()
+        await asyncio.gather(tracker.refresh(), *requests)
+        clock.return_value += 20
+        assert (tracker.head_silent_s, tracker.head_up_s) == (0, 20)
+
+    monkeypatch.setattr(nodes_module, "living_nodes", living_nodes)
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("answering", "health"), [("abc", "degraded"), ("ab", "degraded"), ("a", "down")]
+)
+def test_the_status_says_that_the_head_is_down(answering, health):
+    status = status_from_report("shop", without_head(spread(answering)))
+    assert status.health == health and "head is down" in status.health_reason
+    assert ("no majority" in status.health_reason) == (health == "down")
+    assert status.alarm_kinds == ("head_unreachable",) and "12 s" in status.alarms[0]
+
+
+def test_no_node_is_safe_to_remove_without_the_head():
+    given = replace(spread(), nodes=tuple(NODES[0]._replace(id=id) for id in "abc"))
+    given = replace(given, node="a")
+    assert _why_unsafe(status_from_report("shop", given)) is None
+    assert "head is down" in _why_unsafe(status_from_report("shop", without_head(given)))
+
+
+def test_a_host_that_could_not_be_asked_is_not_silent(monkeypatch):
+    clock, tracker = Mock(return_value=0), SimpleNamespace(head_up_s=0.0)
+    monkeypatch.setattr(hosts, "time", Mock(monotonic=clock))
+    supervisor = hosts.HostSupervisor(Mock(), Mock(nodes=tracker))
+    supervisor._answered_at["never asked"] = 0
+    supervisor._note_answer("blocked", ())
+    clock.return_value = 100
+    assert supervisor.silent_hosts() == {"blocked": 100}
+    tracker.head_up_s = STALL_S
+    assert supervisor.silent_hosts() == {"blocked": 100, "never asked": STALL_S}
+
+
+def test_a_deputy_watches_the_hosts_that_it_was_briefed_on_without_the_head(monkeypatch):
+    router, actor = Mock(), Mock()
+    monkeypatch.setattr(host_peers, "named", lambda *_: actor)
+    monkeypatch.setattr(host_peers, "call_ray", Mock())
+    monkeypatch.setattr(host_peers, "HostPeer", lambda actor, _: Mock(actor=actor))
+    monkeypatch.setattr(hosts, "find_named", Mock(side_effect=OSError("the head is down")))
+
+    async def scenario():
+        known = host_peers.relayed_hosts(router.island, router.credentials)
+        known.expect(["h-1"])
+        await until_async(lambda: known.actor_of("h-1"))
+        supervisor = hosts.HostSupervisor(router, Mock())
+        supervisor._watch, supervisor._ask = AsyncMock(), AsyncMock()
+        await supervisor._keep("carts", "h-1", 1, has_joined=True)
+        assert supervisor._watch.call_args.args[:3] == ("carts", "h-1", actor)
+        known.expect([])
+        assert known.actor_of("h-1") is None
+
+    asyncio.run(scenario())
+
+
+def test_a_deputy_without_a_node_list_reports_the_nodes_that_respond(monkeypatch):
+    monkeypatch.setattr("ray.util.get_node_ip_address", lambda: "10.0.0.9")
+    tracker = Mock(all=[], here="here", head_silent_s=12.0)
+    supervisor = hosts.HostSupervisor(Mock(), Mock())
+    supervisor._homes = {"h-1": ("carts", "of a host"), "h-2": ("carts", "lost")}
+    supervisor._joined, supervisor.addresses = {"h-1", "h-2"}, {"h-1": ("10.0.0.8", 1)}
+    found = survey._living_nodes(tracker, supervisor, spread("ab").citizen_reports)
+    assert {node.id for node in found} == {"here", "of a host", "a", "b"}
+
+
+# -- advice ---------------------------------------------------------------------------------------
+
+
+def test_a_blocked_host_is_not_to_be_killed_without_the_head():
+    given = replace(report(stores=GROUP), silent_hosts={"h-1": 40})
+    assert "kill it" in text_of("host_unresponsive", given)
+    assert "kill" not in text_of("host_unresponsive", without_head(given))
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        ("replica_slow", {"slow_citizens": (("b", "b", "its disk is slow"),)}),
+        ("replica_distant", {"slow_citizens": (("b", "b", "it is far away", True),)}),
+        ("coordinator_distant", {"distance": "far", "node": "b"}),
+    ],
+)
+def test_a_node_is_to_be_drained_only_if_the_island_can_lose_it(kind, fields):
+    assert "drain the node" in text_of(kind, replace(spread(), **fields))
+    on_one_node = report(node="b")
+    for given in (without_head(spread()), spread("ab"), on_one_node):
+        text = text_of(kind, replace(given, **fields))
+        assert "drain" not in text and "Keep the node running" in text
+
+
+def test_a_renewal_is_advised_only_while_it_can_succeed():
+    fields = {"scrub_pending_s": 1e6, "scrub_problem": "Run renew", "lacks_page_sums": True}
+    alone = replace(spread(**fields), citizen_reports=spread("a", **fields).citizen_reports)
+    whole = replace(alone, citizen_reports=(*alone.citizen_reports, *spread("bc").citizen_reports))
+    assert text_of("scrub_overdue", whole).endswith("Run renew")
+    assert "while a voter is missing" in text_of("scrub_overdue", alone)
+    assert "head back first" in text_of("scrub_overdue", without_head(whole))
+    notes = usage_of(status_from_report("shop", without_head(whole)), "a")
+    assert any(note.endswith("renew` once the island is healthy") for note in notes)
