@@ -12,7 +12,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 from paxos_ray.coordinator.network_alarms import election_alarms, link_alarms
-from paxos_ray.coordinator.outages import advice_to_drain, head_alarms, with_caution
+from paxos_ray.coordinator.outages import (
+    advice_to_drain,
+    head_alarms,
+    why_no_majority,
+    with_caution,
+)
 from paxos_ray.core.government import Government
 from paxos_ray.durable.status import (
     alarms_of,
@@ -74,10 +79,12 @@ def health_of(island: str, report: IslandReport) -> tuple[Health, str]:
 
 def _own_health(island: str, report: IslandReport) -> tuple[Health, str]:
     government = report.progress.government
+    if report.has_lost_all_citizens:
+        return "down", why_no_majority(island, report)
     if government is None:
         return "down", "No leader is known, so writes are blocked."
     reports = {citizen.id: citizen for citizen in report.citizen_reports}
-    if why := _why_down(report, government, reports):
+    if why := _why_down(island, report, government, reports):
         return "down", why
     if why := _why_degraded(island, report, government, reports):
         return "degraded", why
@@ -92,13 +99,12 @@ def _own_health(island: str, report: IslandReport) -> tuple[Health, str]:
 
 
 def _why_down(
-    report: IslandReport, government: Government, reports: dict[str, CitizenReport]
+    island: str, report: IslandReport, government: Government, reports: dict[str, CitizenReport]
 ) -> str | None:
     voters, leader = government.parliament, reports.get(government.leader)
     missing = sum(id not in reports for id in voters)
-    if 2 * missing >= len(voters) > 1:
-        silent = f"{missing} of {len(voters)} voters are not responding"
-        return f"There is no majority: {silent}, so writes are blocked."
+    if 2 * missing >= len(voters) and (len(voters) > 1 or voters[0] in report.dead_citizens):
+        return why_no_majority(island, report)
     if leader is None:
         return f"The leader {government.leader} is not responding, so writes are blocked."
     if leader.stuck_s is not None:
@@ -117,6 +123,8 @@ def _why_degraded(
     ready, wanted = government.acclimated, report.progress.target.citizens
     # A replica behind a broken link is healthy, and an alarm names the link.
     if silent := [id for id in ready if id not in reports and id not in report.broken_links]:
+        if len(silent) == 1 and silent[0] in report.dead_citizens:
+            return f"Replica {silent[0]} is dead, but the others are serving."
         if len(silent) == 1:
             return f"Replica {silent[0]} is not responding, but the others are serving."
         names = ", ".join(silent[:_MAX_NAMED]) + (", …" if len(silent) > _MAX_NAMED else "")

@@ -6,10 +6,13 @@ for a voter, a majority without that voter.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import shlex
+from collections.abc import Collection, Iterator
 
+from paxos_ray.core.government import Government
 from paxos_ray.wire.events import Alarm, AlarmKind
 from paxos_ray.wire.reports import IslandReport
+from paxos_ray.wire.settings import Settings
 
 _NEED_HEAD: frozenset[AlarmKind] = frozenset(
     {
@@ -63,3 +66,43 @@ def advice_to_drain(report: IslandReport, node: str) -> str:
     if 2 * others <= len(voters):
         return "Keep the node running, because the island has no majority without it"
     return "If that does not help, drain the node"
+
+
+def why_no_majority(island: str, report: IslandReport) -> str:
+    """Return the health reason for an island whose responding voters are not a majority."""
+    government, settings = report.progress.government, report.progress.settings
+    cause = "Ray has declared all replicas dead"
+    if government is not None:
+        voters = government.parliament
+        missing = set(voters) - {citizen.id for citizen in report.citizen_reports}
+        dead = len(missing.intersection(report.dead_citizens))
+        cause = f"{len(missing)} of {len(voters)} voters are not responding"
+        if dead:
+            cause = f"Ray has declared {dead} of {len(voters)} voters dead"
+        if dead and (silent := len(missing) - dead):
+            cause += f", and {silent} more {'is' if silent == 1 else 'are'} not responding"
+    advice = advice_without_majority(island, settings, government, report.dead_citizens)
+    return f"There is no majority: {cause}, so writes are blocked. {advice}."
+
+
+def advice_without_majority(
+    island: str, settings: Settings, government: Government | None, dead: Collection[str]
+) -> str:
+    """Say what to do when too few voters respond. Ray has declared the `dead` citizens dead.
+
+    `government` is None if no citizen is left to report it.
+    """
+    voters = () if government is None else government.parliament
+    if 2 * sum(id in dead for id in voters) < len(voters):  # the silent ones would be enough
+        return "Silent voters may still be running, so check their nodes and the network"
+    last_resort = "restore the island from a backup or archive"
+    if government is not None and any(id not in dead for id in government.citizens):
+        command = f"paxos-ray recover {shlex.quote(island)} --dry-run"
+        last_resort = f"recover the island from the survivors, starting with `{command}`"
+    if settings.storage is None:
+        return f"The island is not stored, so dead voters cannot return: {last_resort}"
+    effect = "nothing is lost" if settings.storage_sync else "the voters restart from their files"
+    return (
+        f"Bring the dead voters' machines back with their disks, and {effect}. Only if they are "
+        f"gone for good, {last_resort}"
+    )

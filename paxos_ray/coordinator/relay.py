@@ -15,6 +15,7 @@ from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.nodes import relay_options
 from paxos_ray.coordinator.relaying.failure_detector import error_of
 from paxos_ray.coordinator.relaying.members import Member, find
+from paxos_ray.coordinator.relaying.quorum import DeathChecks
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.position import Position
 from paxos_ray.machines import encode_open
@@ -53,6 +54,7 @@ class Relay:
         self.router = router
         self.membership = Membership(router, target)
         self.ready = asyncio.Event()
+        self._deaths = DeathChecks(router.members)
         self._silent: list[Member] = []  # citizens that did not introduce themselves
 
     async def open(self) -> bytes:
@@ -141,6 +143,7 @@ class Relay:
         """Call `Router.sweep` and log any errors."""
         try:
             self.router.sweep()
+            self._deaths.sweep()
         except Exception:
             log.exception("island %s: a sweep failed", self.router.island)
 

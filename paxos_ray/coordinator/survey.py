@@ -10,12 +10,15 @@ from dataclasses import replace
 import ray
 from ray.exceptions import RayError
 
+from paxos_ray.client.event_loop import in_thread
 from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
 from paxos_ray.coordinator.membership.distance import PlacedDeputy
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.nodes import Nodes
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.coordinator.relaying.quorum import dead_citizens
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import to_rows
 from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
@@ -52,6 +55,8 @@ async def survey(
     started = [m for m in router.members.values() if m.able and m.introduction is not None]
     reports = await asyncio.gather(*(report_of(router, m, digest, limit_s) for m in started))
     answered = tuple(report for report in reports if report is not None)
+    government, unknown = router.government, router.discovery.unknown
+    dead = () if government is None else dead_citizens(government, router.members, unknown)
     return IslandReport(
         pid=os.getpid(),
         node=membership.nodes.here,
@@ -76,7 +81,16 @@ async def survey(
         broken_links=router.links.addresses.copy(),
         recent_elections=router.narrator.recent_elections,
         head_silent_s=membership.nodes.head_silent_s,
+        dead_citizens=dead,
+        has_lost_all_citizens=government is None and await _has_lost_all(router, membership.nodes),
     )
+
+
+async def _has_lost_all(router: Router, nodes: Nodes) -> bool:
+    """Return whether the citizens are all dead, rather than yet to be launched."""
+    if nodes.head_silent_s or not all(each.is_declared_dead for each in router.members.values()):
+        return False
+    return await in_thread(was_restarted)
 
 
 def _living_nodes(

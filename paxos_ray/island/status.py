@@ -23,7 +23,7 @@ from paxos_ray.wire.urls import redacted_repr
 class CitizenStatus:
     """The status of one citizen.
 
-    If the citizen did not respond, `address` and the fields after it are None.
+    If the citizen did not respond, the fields from `address` to `release` are None.
 
     Attributes:
         id: The citizen's ID.
@@ -84,6 +84,9 @@ class CitizenStatus:
             seconds, counted from no earlier than its last start. None if no scrub is pending.
         scrub_problem: Why the scrub cannot finish yet, or None if nothing is blocking it.
         release: Its paxos_ray version.
+        dead: Whether Ray has declared its process or its node dead. If it is neither `alive` nor
+            `dead`, it is silent and may still be running. A stored island's dead citizen can return
+            from its files.
     """
 
     id: str
@@ -134,6 +137,7 @@ class CitizenStatus:
     scrub_pending_s: float | None = None
     scrub_problem: str | None = None
     release: str | None = None
+    dead: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +230,7 @@ class IslandStatus:
     Attributes:
         name: The island's name.
         health: `healthy`, `degraded` or `down`, as defined below.
-        health_reason: The main reason for `health`, in one sentence.
+        health_reason: The main reason for `health`, in a sentence or a few.
         events: The last few entries of `Island.events`.
         republic: The cluster ID. A recovery assigns a new one.
         population: The target number of citizens.
@@ -389,7 +393,7 @@ class IslandStatus:
 
 
 _NAMES_IN_REPORT = {"node_id": "node", "log_entries": "entries", "log_heft": "heft"}
-_FROM_COORDINATOR = ("seat", "acclimated", "alive")
+_FROM_COORDINATOR = ("seat", "acclimated", "alive", "dead")
 
 REPORTED = {
     each.name: _NAMES_IN_REPORT.get(each.name, each.name)
@@ -423,7 +427,8 @@ def status_from_report(name: str, report: IslandReport) -> IslandStatus:
     citizens: tuple[CitizenStatus, ...] = ()
     if government is not None:
         order = (*government.parliament, *government.constituents)
-        citizens = tuple(_citizen(government, id, answered.get(id)) for id in order)
+        dead = report.dead_citizens
+        citizens = tuple(_citizen(government, id, answered.get(id), id in dead) for id in order)
     coordinator = CoordinatorStatus(
         report.pid,
         report.node,
@@ -513,11 +518,13 @@ def _nodes(report: IslandReport, citizens: tuple[CitizenStatus, ...]) -> tuple[N
     return tuple(statuses)
 
 
-def _citizen(government: Government, id: str, report: CitizenReport | None) -> CitizenStatus:
+def _citizen(
+    government: Government, id: str, report: CitizenReport | None, is_dead: bool
+) -> CitizenStatus:
     own_seat, acclimated = seat(government, id), id in government.acclimated
     if report is None:
         node_id = government.citizens[id].properties.get("node")
-        return CitizenStatus(id, own_seat, acclimated, alive=False, node_id=node_id)
+        return CitizenStatus(id, own_seat, acclimated, alive=False, node_id=node_id, dead=is_dead)
     reported = {name: getattr(report, source) for name, source in REPORTED.items()}
     return CitizenStatus(seat=own_seat, acclimated=acclimated, alive=True, **reported)
 

@@ -395,6 +395,7 @@ class ActorRecord(NamedTuple):
         labels: The actor's label selector.
         group: The actor's placement group.
         is_pending: Whether Ray is still creating the actor. `node` is then where it is trying to.
+        has_lost_process: Whether the actor's process is dead, and Ray has not started another.
     """
 
     resources: Resources
@@ -404,6 +405,7 @@ class ActorRecord(NamedTuple):
     labels: Mapping[str, str] = {}
     group: PlacementGroup | None = None
     is_pending: bool = False
+    has_lost_process: bool = False
 
 
 class Demand(NamedTuple):
@@ -453,7 +455,9 @@ async def actor_record(handle: Any) -> ActorRecord:
     group = None if group_id.is_nil() else PlacementGroup(group_id)
     is_pending = found[id].state == found[id].PENDING_CREATION
     node = place.node_id.hex()
-    return ActorRecord(resources, node, address, is_unsubmitted, labels, group, is_pending)
+    is_restarting = found[id].state == found[id].RESTARTING
+    is_lost = found[id].state == found[id].DEAD or (is_restarting and address is None)
+    return ActorRecord(resources, node, address, is_unsubmitted, labels, group, is_pending, is_lost)
 
 
 @uses_private_ray("move the coordinator off a slow node")

@@ -150,8 +150,8 @@ class ProcessForked(IslandError, RuntimeError):
 class NoQuorum(TimedOut):
     """Too few citizens are running to form a majority, so reads and writes are blocked.
 
-    The message names the missing citizens. The call remains pending, and is applied once if enough
-    of them return.
+    The message names the missing citizens, says which are dead and which are only silent, and what
+    to do. The call remains pending, and is applied once if enough of them return.
     """
 
 

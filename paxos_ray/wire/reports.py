@@ -390,6 +390,8 @@ class IslandReport:
     broken_links: dict[str, str] = field(default_factory=dict)
     recent_elections: int = 0  # see `Narrator.recent_elections`
     head_silent_s: float = 0.0  # see `Nodes.head_silent_s`
+    dead_citizens: tuple[str, ...] = ()  # the government's citizens that Ray has declared dead
+    has_lost_all_citizens: bool = False  # whether a restarted coordinator found none alive
 
     @property
     def level(self) -> int | None:

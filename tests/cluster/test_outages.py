@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import os
 import time
+from functools import partial
 
 import pytest
 
 import paxos_ray
 from paxos_ray.durable.activity import STALL_S
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY
-from tests.cluster import storage, traffic, work
+from tests.cluster import commands, storage, traffic, work
 from tests.cluster.conftest import MUST
 from tests.cluster.network import address
 from tests.cluster.nodes import DISK, HEAD
@@ -75,3 +76,49 @@ def test_the_status_blames_the_head_and_not_the_hosts(nodes, user, name, loses_c
     await_status(client, name, lambda seen: seen.health == "healthy")
     client.call(traffic.pauses_s, name, time.monotonic())
     client.call(traffic.end, name)
+
+
+def no_quorum_error(name):
+    with pytest.raises(paxos_ray.NoQuorum) as raised:
+        _islands[name].counter("kept").value(timeout_s=SOON_S)
+    return str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("options", "loses_coordinator"),
+    [
+        ({"storage": DISK}, True),
+        # No other node has the CPUs, so Ray keeps these citizens waiting for a restart.
+        ({"storage": DISK, "num_cpus": 0.6}, False),
+        ({}, True),
+    ],
+    ids=["stored", "stored without spare CPUs", "in memory"],
+)
+def test_a_dead_majority_is_not_called_silent(nodes, user, name, options, loses_coordinator):
+    user.call(partial(work.launch, **options), name, 3)
+    coordinator = work.coordinator_machine(user.call(work.await_status, name, work.is_settled, 3))
+    assert user.call(work.increment, name, "kept") == 1
+    assert len(user.call(work.digests, name)) == 1  # any survivor has the write
+    user.call(status, name)
+    survivor = min(WORKERS - {coordinator}) if loses_coordinator else coordinator
+    if not loses_coordinator:
+        for machine in WORKERS - {survivor}:
+            nodes.network.cut(machine)
+        seen = await_status(user, name, lambda seen: "no majority" in seen.health_reason)
+        assert "recover" not in seen.health_reason and not any(c.dead for c in seen.citizens)
+    for machine in WORKERS - {survivor}:
+        nodes.kill(machine)
+    nodes.network.heal()
+
+    seen = await_status(user, name, lambda seen: sum(each.dead for each in seen.citizens) == 2)
+    printed = commands.paxos_ray(nodes, "status", name)
+    assert "silent" not in printed
+    for text in (seen.health_reason, user.call(no_quorum_error, name), " ".join(printed.split())):
+        assert "dead" in text and f"paxos-ray recover {name} --dry-run" in text
+        assert ("nothing is lost" in text) == ("storage" in options)
+    nodes.restore()
+    if "storage" in options:
+        await_status(user, name, lambda seen: seen.health == "healthy")
+    else:
+        user.call(partial(paxos_ray.recover, accept_loss=True, progress=False), name)
+    assert user.call(work.value, name, "kept") == 1

@@ -11,18 +11,23 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from paxos_ray.cli.commands.safe_drain import _why_unsafe
-from paxos_ray.cli.output.status_table import usage_of
+from paxos_ray.cli.output.status_table import cells_of, status_json, usage_of
+from paxos_ray.cli.ui.incidents import safety_of
+from paxos_ray.cli.ui.picture import nodes_of
 from paxos_ray.coordinator import survey
 from paxos_ray.coordinator.health import alarms_in
 from paxos_ray.coordinator.maintenance import hosts
 from paxos_ray.coordinator.membership import nodes as nodes_module
 from paxos_ray.coordinator.membership.nodes import HEAD_TIMEOUT_S, Nodes
 from paxos_ray.coordinator.membership.placement import Needs
+from paxos_ray.coordinator.relaying import quorum
+from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.durable.activity import STALL_S
 from paxos_ray.island.status import status_from_report
 from paxos_ray.transport import hosts as host_peers
 from paxos_ray.wire.reports import IslandReport
-from tests.coordinator.reports import NODES, report
+from paxos_ray.wire.settings import Settings
+from tests.coordinator.reports import GOVERNMENT, NODES, report
 from tests.durable.group_summary import SUMMARY
 from tests.support.soon import SOON_S, until_async
 
@@ -179,3 +184,89 @@ def test_a_renewal_is_advised_only_while_it_can_succeed():
     assert "head back first" in text_of("scrub_overdue", without_head(whole))
     notes = usage_of(status_from_report("shop", without_head(whole)), "a")
     assert any(note.endswith("renew` once the island is healthy") for note in notes)
+
+
+# -- a lost majority ------------------------------------------------------------------------------
+
+STORED = Settings(storage="/data/shop")
+RECOVER = "`paxos-ray recover shop --dry-run`"
+
+
+def with_dead(answering: str, dead: str, settings: Settings = STORED) -> IslandReport:
+    given = spread(answering)
+    progress = replace(given.progress, settings=settings)
+    return replace(given, progress=progress, dead_citizens=tuple(dead))
+
+
+def member(id: str, **fields) -> Member:
+    return Member(id, SimpleNamespace(_actor_id=id.encode()), **fields)
+
+
+@pytest.mark.parametrize(
+    ("answering", "dead", "settings", "said", "unsaid"),
+    [
+        ("a", "", STORED, ["may still be running"], ["recover", "dead"]),
+        ("a", "b", Settings(), ["dead", "may still be running"], ["recover"]),
+        ("a", "bc", STORED, ["nothing is lost", "gone for good", RECOVER], ["not responding"]),
+        ("a", "bc", replace(STORED, storage_sync=False), [RECOVER], ["nothing is lost"]),
+        ("a", "bc", Settings(), ["cannot return", RECOVER], ["machines"]),
+        ("", "abc", STORED, ["nothing is lost", "backup"], ["recover"]),
+        ("", "abc", Settings(), ["backup"], ["recover", "machines"]),
+    ],
+)
+def test_the_reason_and_the_error_say_what_to_do(answering, dead, settings, said, unsaid):
+    status = status_from_report("shop", with_dead(answering, dead, settings))
+    members = {
+        id: member(id, dead=id in dead, hung_at=None if id in answering else 0.0) for id in "abc"
+    }
+    watch = quorum.Quorum("shop", settings)
+    watch.check(GOVERNMENT, members, 0.0)
+    for text in (status.health_reason, str(watch.check(GOVERNMENT, members, 100.0))):
+        assert all(words in text for words in said), text
+        assert not any(words in text for words in unsaid), text
+    assert status.health == "down"
+    assert ("recover" in safety_of(status, [], 0.0).text) == (RECOVER in said)
+
+
+def test_dead_and_silent_voters_are_told_apart():
+    status = status_from_report("shop", with_dead("a", "b"))
+    assert "1 of 3 voters dead, and 1 more is not responding" in status.health_reason
+    shown = [(each["alive"], each["dead"]) for each in status_json(status)["citizens"]]
+    assert shown == [(True, False), (False, True), (False, False)]
+    assert [cells_of(each, status)[2] for each in status.citizens[1:]] == ["dead", "silent"]
+    drawn = {each.id: each for node in nodes_of(status, [], [], 0.0) for each in node.members}
+    assert [drawn[id].state for id in "abc"] == ["serving", "died", "silent"]
+    assert "c is dead" in status_from_report("shop", with_dead("ab", "c")).health_reason
+
+
+def test_a_restarted_coordinator_counts_only_the_citizens_that_ray_has_answered_for():
+    assert quorum.dead_citizens(GOVERNMENT, {"a": member("a")}, unknown=("c",)) == ("b",)
+
+
+@pytest.mark.parametrize(
+    ("is_restarted", "members", "has_lost_all"),
+    [(True, {}, True), (False, {}, False), (True, {"a": member("a", hung_at=0.0)}, False)],
+    ids=["all dead", "launching", "silent"],
+)
+def test_a_coordinator_without_citizens_says_why(is_restarted, members, has_lost_all, monkeypatch):
+    monkeypatch.setattr(survey, "was_restarted", lambda: is_restarted)
+    found = asyncio.run(survey._has_lost_all(Mock(members=members), Mock(head_silent_s=0.0)))
+    given = replace(with_dead("", ""), has_lost_all_citizens=found)
+    given = replace(given, progress=replace(given.progress, government=None))
+    assert ("all replicas dead" in status_from_report("shop", given).health_reason) == has_lost_all
+
+
+def test_a_voter_that_ray_cannot_restart_is_dead_until_it_has_a_process(monkeypatch):
+    record = Mock(has_lost_process=False)
+    monkeypatch.setattr(quorum, "actor_record", ask := AsyncMock(return_value=record))
+    members = {"a": member("a"), "b": member("b", hung_at=0.0), "c": member("c")}
+
+    async def scenario():
+        checks = quorum.DeathChecks(members)
+        for record.has_lost_process, dead in ((False, ()), (True, ("b",)), (False, ())):
+            checks.sweep()
+            await asyncio.sleep(0)
+            assert quorum.dead_citizens(GOVERNMENT, members, ()) == dead
+        assert {call.args[0]._actor_id for call in ask.call_args_list} == {b"b"}
+
+    asyncio.run(scenario())

@@ -191,7 +191,7 @@ def _citizens(status: IslandStatus) -> Table:
 def cells_of(citizen: CitizenStatus, status: IslandStatus) -> tuple[str, ...]:
     """Return a citizen's cells for `COLUMNS`."""
     nodes = [_address(node) for node in status.nodes if node.id == citizen.node_id]
-    process = str(citizen.pid) if citizen.alive else "silent"
+    process = str(citizen.pid) if citizen.alive else "dead" if citizen.dead else "silent"
     return citizen.id, citizen.seat, process, "".join(nodes), str(citizen.applied or "")
 
 

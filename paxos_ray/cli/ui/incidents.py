@@ -170,10 +170,12 @@ def safety_of(status: IslandStatus, events: Sequence[IslandEvent], now: float) -
     voters = [citizen for citizen in status.citizens if citizen.seat != "constituent"]
     alive = sum(voter.alive for voter in voters)
     if 2 * alive <= len(voters):
-        text = (
-            "Nothing is lost if enough voters come back. If they do not, `paxos-ray recover` "
-            "shows what the survivors have."
-        )
+        text = "Nothing is lost if enough voters come back."
+        if 2 * sum(voter.dead for voter in voters) >= len(voters):
+            if status.storage is None:
+                text = "Too many voters are dead, and the island is not stored on disk."
+            if any(not citizen.dead for citizen in status.citizens):
+                text += " `paxos-ray recover --dry-run` shows what the survivors have."
         return Safety("exposed", "Not known yet", text)
     if losses:
         return Safety("unknown", "Not recently", f"Earlier: {losses[-1].text}")

@@ -73,7 +73,7 @@ def nodes_of(
     for event in [event for event in latest.values() if event.kind in _STATES][-_MAX_DEPARTED:]:
         is_host = event.kind == "host_died"
         gone = members.setdefault(event.subject, Member(event.subject, event.node_id, is_host, ""))
-        if is_host or gone.state in ("", "silent"):  # a stored citizen may have come back
+        if is_host or gone.state in ("", "silent", "died"):  # a stored citizen may have come back
             gone.state, gone.since, gone.seat = _STATES[event.kind], event.time, None
     for incident in incidents:
         failed = members.get(incident.member or "")
@@ -112,8 +112,11 @@ def _present(status: IslandStatus) -> Iterator[Member]:
     top = None if status.leader is None else status.leader.top
     for each in status.citizens:
         state = "silent" if not each.alive else "serving" if each.acclimated else "joining"
+        seat: str | None = each.seat
+        if each.dead:
+            state, seat = "died", seat if seat == "leader" else None
         behind = 0 if each.applied is None else each.applied.entries_to(top)
-        yield Member(each.id, each.node_id, False, state, each.pid, each.seat, behind)
+        yield Member(each.id, each.node_id, False, state, each.pid, seat, behind)
     for group in status.actors:
         name, id = texts.plain(group.name, 60), texts.to_parameter(group.name)
         for host in group.hosts:

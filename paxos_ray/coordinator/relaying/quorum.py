@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from collections.abc import Collection, Mapping
 
+from ray.exceptions import RayError
+
+from paxos_ray.coordinator.outages import advice_without_majority
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.core.government import Government
+from paxos_ray.retry import spawn
+from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire.errors import NoQuorum
+from paxos_ray.wire.settings import Settings
 
 GRACE_S = 2.0
 """How long a majority must be missing before clients see `NoQuorum` instead of just a pause."""
@@ -18,8 +26,10 @@ RESTART_GRACE_S = 20.0
 class Quorum:
     """Detects that a majority is missing. `check` must be called regularly."""
 
-    def __init__(self, grace_s: float = GRACE_S) -> None:
-        self._grace_s = grace_s
+    def __init__(self, island: str, settings: Settings) -> None:
+        self._island = island
+        self._settings = settings
+        self._grace_s = GRACE_S if settings.storage is None else RESTART_GRACE_S
         self._lacking_since: float | None = None
 
     def missing_s(self, now: float) -> float:
@@ -35,7 +45,7 @@ class Quorum:
     ) -> NoQuorum | None:
         """Return the error for clients that are waiting for a write.
 
-        Returns None if there is a majority, or was one within the last `grace_s` seconds. Citizens
+        Returns None if there is a majority, or was one within the grace period. Citizens
         in `unknown`, whose actors this relay has not found yet, do not count as missing.
         """
         missing = [] if government is None else missing_voters(government, members)
@@ -47,11 +57,52 @@ class Quorum:
             self._lacking_since = now
         if now - self._lacking_since < self._grace_s:
             return None
-        details = ", ".join(_describe(government, id, members.get(id)) for id in missing)
+        dead = dead_citizens(government, members, unknown)
+        details = ", ".join(
+            _describe(government, id, members.get(id), id in dead) for id in missing
+        )
+        advice = advice_without_majority(self._island, self._settings, government, dead)
         return NoQuorum(
             f"no majority: {len(missing)} of the {len(government.parliament)} citizens that vote "
-            f"are missing: {details}; writes wait until enough of them are back"
+            f"are missing: {details}; writes wait until enough of them are back. {advice}"
         )
+
+
+class DeathChecks:
+    """Asks Ray whether it still has processes for the `members` that do not respond.
+
+    Calls do not reveal that, because they wait while Ray looks for a node to restart a stored
+    island's citizen on. If no node fits, they wait forever.
+    """
+
+    def __init__(self, members: Mapping[str, Member]) -> None:
+        self._members = members
+        self._checks: dict[Member, asyncio.Task[None]] = {}
+
+    def sweep(self) -> None:
+        """Check each silent member that is not being checked yet. Call this regularly."""
+        self._checks = {member: task for member, task in self._checks.items() if not task.done()}
+        for member in self._members.values():
+            if member.able:
+                member.lacks_process = False
+            elif not (member.dead or member.stopped or member in self._checks):
+                self._checks[member] = spawn(self._check(member))
+
+    async def _check(self, member: Member) -> None:
+        with contextlib.suppress(RayError, KeyError, OSError, RuntimeError):  # the head is down
+            member.lacks_process = (await actor_record(member.handle)).has_lost_process
+
+
+def dead_citizens(
+    government: Government, members: Mapping[str, Member], unknown: Collection[str]
+) -> tuple[str, ...]:
+    """Return the IDs of the citizens that Ray has declared dead. See `Quorum.check`."""
+
+    def is_dead(id: str) -> bool:
+        member = members.get(id)
+        return id not in unknown if member is None else member.is_declared_dead
+
+    return tuple(filter(is_dead, government.citizens))
 
 
 def missing_voters(government: Government, members: Mapping[str, Member]) -> list[str]:
@@ -82,8 +133,8 @@ def lack_of_room(government: Government | None, members: Mapping[str, Member]) -
     return f"writes are blocked until there is more disk space for {names}"
 
 
-def _describe(government: Government, id: str, member: Member | None) -> str:
-    condition = "does not answer" if member is not None and not member.dead else "is dead"
+def _describe(government: Government, id: str, member: Member | None, is_dead: bool) -> str:
+    condition = "is dead" if is_dead else "does not answer"
     return f"{_name(government, id, member)} {condition}"
 
 

@@ -34,7 +34,7 @@ from paxos_ray.coordinator.relaying.lines import keep_line
 from paxos_ray.coordinator.relaying.members import LOST, Member, stop
 from paxos_ray.coordinator.relaying.narrator import Narrator
 from paxos_ray.coordinator.relaying.pulse_times import MIN_ANNOUNCE_DELAY_S, PulseTimes
-from paxos_ray.coordinator.relaying.quorum import GRACE_S, RESTART_GRACE_S, Quorum, lack_of_room
+from paxos_ray.coordinator.relaying.quorum import Quorum, lack_of_room
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
 from paxos_ray.coordinator.relaying.state_transfer import StateTransfer
 from paxos_ray.core.government import Government
@@ -106,7 +106,7 @@ class Router:
         self._ready = True  # whether the leader may be called
         self._recipients: dict[str, tuple[str, ...]] = {}  # expected recipients, by sender
         self._sole_relay = SoleRelayDetector(settings.timeout_ms / 1000)
-        self._quorum = Quorum(GRACE_S if settings.storage is None else RESTART_GRACE_S)
+        self._quorum = Quorum(island, settings)
         handler = self.failure_handler = FailureHandler(
             island,
             self.members,

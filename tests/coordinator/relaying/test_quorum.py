@@ -12,6 +12,7 @@ import pytest
 from paxos_ray import Citizen, Government, NoQuorum, Position, TimedOut
 from paxos_ray.client.response import Response
 from paxos_ray.coordinator.relaying.quorum import GRACE_S, Quorum, lack_of_room
+from paxos_ray.wire.settings import Settings
 
 SOON_S = 60.0
 
@@ -35,7 +36,7 @@ def members(**states: str) -> Any:
     return {
         id: SimpleNamespace(
             able=state in ("there", "full"),
-            dead=state == "dead",
+            is_declared_dead=state == "dead",
             disk_full=state == "full",
             node="",
         )
@@ -44,7 +45,7 @@ def members(**states: str) -> Any:
 
 
 def test_a_brief_loss_of_the_majority_is_not_reported() -> None:
-    quorum, three = Quorum(), government("a", "b", "c")
+    quorum, three = Quorum("shop", Settings()), government("a", "b", "c")
     gone = members(a="there", b="dead", c="silent")
     assert quorum.check(three, gone, 10.0) is None
     assert quorum.check(three, gone, 10.0 + GRACE_S / 2) is None
@@ -54,7 +55,7 @@ def test_a_brief_loss_of_the_majority_is_not_reported() -> None:
 
 
 def test_the_report_names_the_missing_citizens_and_their_states() -> None:
-    quorum, three = Quorum(), government("a", "b", "c")
+    quorum, three = Quorum("shop", Settings()), government("a", "b", "c")
     gone = members(a="dead", b="silent")
     quorum.check(three, gone, 0.0)
     message = str(quorum.check(three, gone, GRACE_S))
@@ -64,7 +65,7 @@ def test_the_report_names_the_missing_citizens_and_their_states() -> None:
 
 
 def test_without_a_government_no_majority_is_missing() -> None:
-    quorum = Quorum()
+    quorum = Quorum("shop", Settings())
     assert quorum.check(None, {}, 0.0) is None
     assert quorum.check(None, {}, 100.0) is None
 
