@@ -223,15 +223,22 @@ class DetouringPeer(HostPeer):
         """Warn if the host is alive although no relay forwards calls to it."""
         is_still_routed = self._called_at - silent_since >= REPLACED_WITHIN_S
         citizens = await in_thread(self._helpers.citizens)
-        answers = await asyncio.gather(*(_probe_from(citizen, address) for citizen in citizens))
-        is_alive = any(answer is True for answer in answers)
-        if is_still_routed and any(isinstance(answer, UpgradeNeeded) for answer in answers):
-            # Before 0.17, citizens cannot probe. But the coordinator does, and it keeps the host.
-            with contextlib.suppress(RayError, PaxosError, TimeoutError):
-                async with asyncio.timeout(_WITNESS_TIMEOUT_S):
-                    is_alive = bool(await self._helpers.coordinator().alive.remote())
+        is_alive = False
+        for probe in asyncio.as_completed([_probe_from(each, address) for each in citizens]):
+            answer = await probe
+            if is_still_routed and isinstance(answer, UpgradeNeeded):
+                # Before 0.17, citizens cannot probe. The coordinator does, and has kept the host.
+                answer = await self._is_coordinator_alive()
+            if is_alive := answer is True:
+                break
         if is_alive and not await process_answers(address, PROCESS_TIMEOUT_S):
             self._warn(address, "No relay can forward its calls, so they wait for the repair")
+
+    async def _is_coordinator_alive(self) -> bool:
+        with contextlib.suppress(RayError, PaxosError, TimeoutError):
+            async with asyncio.timeout(_WITNESS_TIMEOUT_S):
+                return bool(await self._helpers.coordinator().alive.remote())
+        return False
 
     def _warn(self, address: RayAddress, effect: str) -> None:
         if not (self._has_warned or self._has_answered):
