@@ -375,7 +375,10 @@ class HostSupervisor:
         _, node = self._homes.get(id, (name, ""))
         if address is None or self._has_other_node(name, node):
             return False
-        return await self._probes.is_reachable_by_voters(address)
+        is_reachable = await self._probes.is_reachable_by_voters(address)
+        if is_reachable:  # the link explains its silence, and it may be serving other callers
+            self._answered_at[id] = time.monotonic()
+        return is_reachable
 
     async def _is_stranded(self, name: str, node: str) -> bool:
         """Return whether Ray is starting a host on a lost node, although another has capacity."""

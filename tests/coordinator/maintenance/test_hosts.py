@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from itertools import chain, repeat
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -54,7 +55,9 @@ def test_a_host_behind_a_broken_link_stays_only_if_it_fits_no_other_node(nodes, 
     supervisor = hosts.HostSupervisor(router(), membership)
     supervisor._router.links.ask_voters = AsyncMock(return_value=verdict)
     supervisor._needs["carts"], supervisor._homes["h-1"] = Needs(), ("carts", "a")
+    supervisor.activity["h-1"], supervisor._answered_at["h-1"] = (), -math.inf
     assert asyncio.run(supervisor._must_stay("carts", "h-1", ("host", 1))) is stays
+    assert ("h-1" not in supervisor.silent_hosts()) is stays, "no alarm may advise killing it"
 
 
 def test_a_host_that_is_pending_on_a_lost_node_is_replaced(monkeypatch):
