@@ -30,7 +30,7 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 579, "durable.host durable.runtime"),
+    "launching program": Process("island.launch", 580, "durable.host durable.runtime"),
     "citizen": Process("citizen.actor", 416, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 210, "citizen storage"),
     "detached step": Process(
