@@ -32,6 +32,7 @@ from paxos_ray.machines import Replica
 from paxos_ray.storage.applied import AppliedRecord
 from paxos_ray.storage.directory import claim_directory
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom, Outdated
+from paxos_ray.storage.disk_space import write_problem
 from paxos_ray.storage.file import (
     CitizenFile,
     FileOwner,
@@ -68,6 +69,10 @@ class Persistence:
         path = Path(directory) / file_name(identity.id, identity.cookie)
         if not state.surroundings.is_guest:
             claim_directory(path.parent, identity.republic)
+        # Starting writes so little that it can succeed on a full disk. The next entries would then
+        # stop the citizen again, and Ray would restart it forever instead of reporting it dead.
+        if state.surroundings.was_restarted and (why := write_problem(path.parent)):
+            raise StorageError(path, f"its disk cannot be written: {why}")
         self.is_restart = identity.returns or state.surroundings.was_restarted
         """Whether the citizen has run before and must call `resume`."""
         if self.is_restart:

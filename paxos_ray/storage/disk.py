@@ -160,6 +160,7 @@ class Disk:
         self._log_weight = log_weight
         self.kept_log.set_limit(size)
         self.kept_log.resume(tuple(legislator.log))
+        self.full = not self._can_write(0)  # otherwise the first turn would let writes resume
         self._thread.start()
 
     def follow(self, legislator: Legislator) -> None:

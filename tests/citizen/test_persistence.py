@@ -11,7 +11,9 @@ import pytest
 
 from paxos_ray import DurableList, Position, StorageError, testing
 from paxos_ray.citizen import pending_checkpoint, persistence, value_service
+from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.endpoints import CitizenEndpoints
+from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.machines import Replica, encode_open
 from paxos_ray.machines.actors.store import ActorStore
@@ -218,3 +220,37 @@ def test_no_other_thread_uses_the_file_while_a_restart_checks_it(voter, monkeypa
     assert not ended.is_set()
     assert restarted.digest() == voter.digest()
     until(lambda: not restarted.persistence.disk._has_garbage)
+
+
+def restarted(directory: Path, by_ray: bool) -> Citizen:
+    """Return a stored island's only citizen, restarted by Ray or by a launch."""
+    identity = Identity("founder", "republic", "republic", founder=True)
+    arguments = Settings(storage=str(directory)), TargetSize(1, 1)
+    surroundings = Surroundings("node", "address", None, False, True, lambda _: None)
+    if not any(directory.glob("*.citizen")):
+        first = Citizen(identity, *arguments, surroundings=surroundings)
+        first.persistence.disk.flush()
+        first.persistence.close()
+    surroundings = surroundings._replace(was_restarted=by_ray)
+    return Citizen(identity._replace(returns=not by_ray), *arguments, surroundings=surroundings)
+
+
+def test_ray_s_restart_fails_on_a_full_disk_but_a_launch_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise Ray would restart the citizen after each write, and nobody would replace it."""
+    restarted(tmp_path, by_ray=True).persistence.close()
+    monkeypatch.setattr(persistence, "write_problem", lambda _: "No space left on device")
+    with pytest.raises(StorageError, match="its disk cannot be written: No space left"):
+        restarted(tmp_path, by_ray=True)
+    restarted(tmp_path, by_ray=False).persistence.close()
+
+
+def test_a_restarted_citizen_knows_immediately_that_its_disk_is_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: (1 << 40, 1 << 40, 0))
+    monkeypatch.setattr("paxos_ray.storage.disk.Disk._maintain", lambda _: None)
+    citizen = restarted(tmp_path, by_ray=False)
+    assert citizen.persistence.disk.full
+    citizen.persistence.close()
