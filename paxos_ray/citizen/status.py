@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import shutil
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.event_copy import EventCopy
@@ -21,6 +21,7 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.leader_reads import LeaderReads
 from paxos_ray.serving.queries import ReplicaQueries
+from paxos_ray.storage.disk_space import measure_disk
 from paxos_ray.system import free_memory_bytes, resident_bytes
 from paxos_ray.wire.reports import CitizenReport, InstallProgress, Introduction
 from paxos_ray.wire.settings import TargetSize
@@ -92,8 +93,8 @@ class StatusReporter:
         report = self._locked_report(with_digest)
         if report.storage_file is not None:
             with suppress(OSError):  # the next write reports the error
-                total, _, free = shutil.disk_usage(report.storage_file)
-                report = report._replace(disk_bytes=total, free_disk_bytes=free)
+                total, free, why = measure_disk(Path(report.storage_file).parent)
+                report = report._replace(disk_bytes=total, free_disk_bytes=free, disk_problem=why)
         if (unattended := self._state.unattended) is not None:
             began_ms, ended_ms = (self._state.clock.latest - each for each in unattended)
             report = report._replace(unattended_s=(began_ms / 1000, ended_ms / 1000))

@@ -32,6 +32,7 @@ from paxos_ray.wire.events import (
     Alarm,
     AlarmKind,
     counted,
+    disk_alarm_name,
     sentence,
     start_alarm_name,
 )
@@ -174,6 +175,7 @@ def alarms_in(island: str, report: IslandReport) -> list[Alarm]:
         *_divergence_alarms(report),
         *_quota_alarms(island, report),
         *_disk_alarms(citizens, report.is_embedded),
+        *_unusable_disk_alarms(report),  # these replace the ones above for the same disks
         *_file_alarms(report),
         # An embedded citizen's memory usage is the whole program's.
         *(() if report.is_embedded else _node_memory_alarms(citizens)),
@@ -454,13 +456,21 @@ def _disk_alarms(citizens: Sequence[CitizenReport], is_embedded: bool) -> Iterat
             continue
         files = sum(each.storage_bytes or 0 for each in citizens if each.node == citizen.node)
         if free < min(DISK_ALARM * total, files + DISK_MARGIN * total):
-            disk = "the disk" if is_embedded else f"the disk of the node at {citizen.address}"
+            disk = "the disk" if is_embedded else disk_alarm_name(citizen.address)
             line = (
                 f"{disk} is nearly full: only {byte_size(free)} of {byte_size(total)} is free, and "
                 f"the island's files use {byte_size(files)}. Expand the disk or free some space. "
                 "Deleting data lets the files reuse that space but does not shrink them"
             )
             yield Alarm("disk_low", disk, line)
+
+
+def _unusable_disk_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """Yield an alarm for each disk that is full or unwritable, even if its citizens are gone."""
+    for node in report.nodes:
+        if node.id in report.disk_problems:
+            disk = disk_alarm_name(node.address)
+            yield Alarm("disk_low", disk, f"{disk} {report.disk_problems[node.id]}")
 
 
 def _node_memory_alarms(citizens: Sequence[CitizenReport]) -> Iterator[Alarm]:

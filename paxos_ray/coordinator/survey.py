@@ -57,6 +57,7 @@ async def survey(
     answered = tuple(report for report in reports if report is not None)
     government, unknown = router.government, router.discovery.unknown
     dead = () if government is None else dead_citizens(government, router.members, unknown)
+    membership.disks.note_unusable(filter(None, reports))
     return IslandReport(
         pid=os.getpid(),
         node=membership.nodes.here,
@@ -83,6 +84,7 @@ async def survey(
         head_silent_s=membership.nodes.head_silent_s,
         dead_citizens=dead,
         has_lost_all_citizens=government is None and await _has_lost_all(router, membership.nodes),
+        disk_problems=membership.disks.problems(),
     )
 
 

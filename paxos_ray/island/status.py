@@ -324,7 +324,8 @@ class IslandStatus:
     - The coordinator cannot reach a citizen or a deputy that other voters can reach.
     - There were at least ten unplanned elections in the last minute, and they continue.
     - A citizen is much slower than the others because of its disk, CPU or network.
-    - A citizen could not restart from its file. The alarm lasts an hour.
+    - A citizen could not restart from its file. The alarm lasts an hour, or until a full or
+      unwritable disk on its node recovers.
     - A citizen has returned after an absence and is failing to install the state.
     - A citizen has not scrubbed its files ten minutes after an erasure.
     - A node has files from another island with this name in the same `storage`.
@@ -333,6 +334,8 @@ class IslandStatus:
       data, a citizen's process may hold on to the freed memory until `Island.renew` replaces it.
     - A citizen's disk is nearly full: the free space is less than a fifth of the disk, and also
       less than the size of the island's files on that node plus a twentieth of the disk.
+    - A node's disk is full, or `storage` cannot be written there. The alarm outlasts the node's
+      citizens.
     - A log, a queue or client calls use half of their limit (`Limits.alarm`).
     - The archive cannot be written, or is missing more than 10 s of writes.
     - A majority of the voters are on spot nodes, and `label_selector` does not request spot nodes.

@@ -308,6 +308,11 @@ VARIABLE_CONFLICT: Final = "the variables of the actors"
 """The prefix of the name. The two groups follow."""
 
 
+def disk_alarm_name(address: str) -> str:
+    """Return the name of the alarm about the disk of the node at this address."""
+    return f"the disk of the node at {address}"
+
+
 def start_alarm_name(group: str) -> str:
     """Return the alarm name for an embedded island's group that is needed but cannot start."""
     return f"the actors {group!r} without a host"

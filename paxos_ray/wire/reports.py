@@ -197,6 +197,7 @@ class CitizenReport(NamedTuple):
         keeps_level: See `Introduction`.
         unattended_s: How long ago the latest long period began and ended in which no relay gave
             the citizen a turn.
+        disk_problem: Why its directory cannot be written, apart from a lack of space.
     """
 
     id: str
@@ -257,6 +258,7 @@ class CitizenReport(NamedTuple):
     offered_level: int | None = None
     keeps_level: bool = False
     unattended_s: tuple[float, float] | None = None
+    disk_problem: str = ""
 
     def completed(self, introduction: Introduction | None) -> CitizenReport:
         """Fill in what a citizen before 0.17 omits, and what a coordinator before 0.17 drops."""
@@ -392,6 +394,7 @@ class IslandReport:
     head_silent_s: float = 0.0  # see `Nodes.head_silent_s`
     dead_citizens: tuple[str, ...] = ()  # the government's citizens that Ray has declared dead
     has_lost_all_citizens: bool = False  # whether a restarted coordinator found none alive
+    disk_problems: dict[str, str] = field(default_factory=dict)  # node ID -> `Disks.problems`
 
     @property
     def level(self) -> int | None:

@@ -59,4 +59,5 @@ def find_successor(router: Router, membership: Membership) -> Member | None:
     members = [router.members[id] for id in (*government.parliament, *government.constituents)]
     if not all(member.able for member in members) or here in membership.nodes.slow():
         return None
-    return next((each for each in members if each.node == here and not each.may_be_slow), None)
+    fit = (each for each in members if not (each.may_be_slow or each.disk_full))
+    return next((each for each in fit if each.node == here), None)

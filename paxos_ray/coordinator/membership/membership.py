@@ -68,7 +68,9 @@ class Membership:
         self.joining = Joining(router, lambda: self.target, self.nodes)
         self.renewal = Renewal(router, lambda: self.target, self._cancel_move)
         self.joining.on_old_package = self.renewal.fail
-        self._disks = Disks(router.settings.storage, clock)
+        self.disks = Disks(router.settings.storage, clock)
+        self.disks.on_recovered = self._on_disk_recovered
+        router.failure_handler.on_disk_in_doubt = self._on_disk_in_doubt
         self._full_disks: list[str] = []  # the nodes that the last launch avoided for their disks
         self._no_room = ""  # why a missing citizen cannot be launched
         self._granted_for = TargetSize(-1, 0)  # the target at the last `_launch_limit` refill
@@ -214,6 +216,7 @@ class Membership:
                 await self._launch(self.target.citizens - len(joining.pending))
             return
         self._handle_outsiders(government)
+        self.disks.note_full(router.members.values())
         now = asyncio.get_running_loop().time()
         missing = missing_voters(government, router.members)
         has_majority = 2 * len(missing) < len(government.parliament)
@@ -281,7 +284,7 @@ class Membership:
         members, nodes = self._router.members, self.nodes
         requested = [id for id in self.target.leaving if id in alive][:surplus]
         homes = self._homes(id for id in alive if id not in requested)
-        slow = [id for id in homes if members[id].is_slow]
+        slow = [id for id in homes if members[id].is_slow or homes[id] in self.disks.alarmed]
         unready = [id for id in homes if not members[id].able or id not in government.acclimated]
         keep = len(alive) - surplus
         chosen = placement.surplus(
@@ -398,18 +401,19 @@ class Membership:
             place = missing - launched - 1
             may_share = self._vacancies[place] if place < len(self._vacancies) else None
             occupied = [member.node for member in staying]
-            without = self._disks.too_small()
+            is_optional = self._moving is not None and self._moving not in self.renewal.ids
+            without = [*self.disks.too_small(), *(self.disks.alarmed if is_optional else ())]
             choose = partial(self.nodes.for_citizen, occupied, self._seats, may_share)
             while node := choose([*without, *silent]):
                 if node != self.nodes.here and await is_node_silent(node):
                     silent.append(node)
-                    if self._moving is None or self._moving in self.renewal.ids:
+                    if not is_optional:
                         continue
                     self._moving = None  # this node may have been the reason to move
                     self._await_silent_node(allowed - launched)
                     return
                 copying = sum(m.node == node and m.id in joining.pending for m in staying)
-                if await self._disks.has_room(node, copying):
+                if await self.disks.has_room(node, copying, is_optional):
                     break
                 if self._moving is not None:  # this node may have been the reason to move
                     self._moving = None
@@ -437,7 +441,7 @@ class Membership:
 
     def _note_no_room(self) -> None:
         is_new = not self._no_room
-        self._no_room = self._disks.describe()
+        self._no_room = self.disks.describe()
         if is_new:
             text = sentence(f"The island cannot grow because {self._no_room}")
             title = "A replica cannot join."
@@ -490,6 +494,8 @@ class Membership:
             leaving, state = moving, "is being removed, since another has joined in its place"
             is_renewed = moving in self.renewal.ids
             why = "as part of the renewal" if is_renewed else "to make way for one on a better node"
+            if self._router.members[moving].node in self.disks.alarmed:
+                why = "because its disk is full or cannot be written"
         alive.remove(leaving)
         self._router.narrator.leaving[leaving] = why
         self._leave(leaving, state)
@@ -520,8 +526,34 @@ class Membership:
             return next(harmless, to_renew[0])
         if not self.may_move():
             return None
-        misplaced = self.nodes.move(homes, self._disks.too_small(), seats)
+        without = {*self.disks.too_small(), *self.disks.alarmed}
+        misplaced = self._next_to_evacuate(homes, without) or self.nodes.move(homes, without, seats)
         return misplaced if self._can_leave(misplaced) else None
+
+    def _next_to_evacuate(self, homes: dict[str, str], without: set[str]) -> str | None:
+        """Return a citizen on an unusable disk that can move to a node with fewer citizens.
+
+        A move is a write, so none starts if that could stop a majority that still serves reads.
+        """
+        disks, voters = self.disks, list(homes.values())[: self._seats]
+        unusable = {node for node, state in disks.alarmed.items() if state.is_unusable}
+        if not unusable or 2 * sum(map(disks.is_exhausted, voters)) >= len(voters):
+            return None
+        load, targets = Counter(homes.values()), self.nodes.targets(self.nodes.needs)
+        least = min((load[node.id] for node in targets if node.id not in without), default=math.inf)
+        movable = (id for id, home in homes.items() if home in unusable and load[home] > least)
+        return next(movable, None)
+
+    def _on_disk_in_doubt(self, member: Member) -> None:
+        self.disks.on_failure(member.node, member.id)
+        if member.id in self.joining.pending:
+            self.nodes.note_death(member.node)  # in case no probe can run there either
+            self._cancel_move()  # its node may have been the reason to move
+
+    def _on_disk_recovered(self, node: str, failed: set[str]) -> None:
+        self._restarts.search_again(node)
+        for id in failed:
+            self._router.failure_handler.unusable_files.pop(id, None)
 
     def _can_leave(self, id: str | None) -> bool:
         """Return whether another citizen can take this one's seat. A sole voter cannot leave."""
@@ -556,7 +588,7 @@ class Membership:
                     self.joining.record_error(
                         f"{id} could not install the state: {citizen.install_error}"
                     )
-        self._disks.on_report(report)
+        self.disks.on_report(report, self._router.events.known.events)
         sizes = (citizen.storage_bytes or 0 for citizen in report.citizen_reports)
         self._file_bytes = max(sizes, default=self._file_bytes)
 

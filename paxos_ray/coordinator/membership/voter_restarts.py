@@ -52,6 +52,10 @@ class VoterRestarts:
             self._search_at = -math.inf
             await self.restart(government)
 
+    def search_again(self, node: str) -> None:
+        """Let `restart_if_large` search this node once more, because its disk has recovered."""
+        self._searched = {(id, searched) for id, searched in self._searched if searched != node}
+
     async def restart(self, government: Government | None) -> None:
         """Restart a stored island's permanently dead voters on the nodes with their files.
 

@@ -490,7 +490,8 @@ class Router:
 
     def on_restarted(self, member: Member) -> None:
         """Replace the member for a citizen that restarted from its file in a new actor."""
-        self.members.pop(member.id, None)
+        if (earlier := self.members.pop(member.id, None)) is not None:
+            member.disk_full = earlier.disk_full  # until its first turn
         self._on_found(member, is_starting=True)
 
     def adopt(self, listed: Iterable[Member]) -> None:

@@ -211,9 +211,9 @@ async def test_a_renewal_shares_a_node_if_there_is_no_other_way():
 async def test_a_renewal_shares_a_node_if_a_disk_is_too_small_for_a_second_copy():
     scene = Scene("ABC", "ABC", 3)
     scene.membership.renewal.request("2")
-    scene.membership._disks.too_small = lambda: ["C"]
+    scene.membership.disks.too_small = lambda: ["C"]
     await scene.reconcile()
-    scene.membership._disks.too_small = list  # the measurement expires during a long copy
+    scene.membership.disks.too_small = list  # the measurement expires during a long copy
     scene.land()
     await scene.shrink()
     assert scene.ids == "013"

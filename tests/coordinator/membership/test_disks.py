@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,12 +11,15 @@ from typing import Any
 
 import pytest
 import ray
+from ray.exceptions import RayTaskError
 
 from paxos_ray import ClusterTooSmall, SharedDisk, launch
 from paxos_ray.coordinator.membership import disks
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.storage import disk_space
+from paxos_ray.storage.disk_space import RESERVE_BYTES, DiskState
 from paxos_ray.wire.reports import IslandReport, Node
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.fake_citizens import Silent
@@ -36,6 +40,11 @@ def room(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
     """The free space on each node that responds."""
     free = {"small": 9 * GB, "large": 25 * GB}
     monkeypatch.setattr(disks, "room_on", lambda ids, _: {n: free[n] for n in ids if n in free})
+
+    async def read_disk(node: str, *_: object) -> DiskState:
+        return DiskState(100 * GB, free[node] + RESERVE_BYTES)
+
+    monkeypatch.setattr(disks, "read_disk", read_disk)
     monkeypatch.setattr(disks, "living_nodes", lambda: NODES)
     context = SimpleNamespace(get_node_id=lambda: "small")
     monkeypatch.setattr(ray, "get_runtime_context", lambda: context)
@@ -148,3 +157,25 @@ def test_scale_and_renew_ask_the_real_disks(
     monkeypatch.setattr(disks, "needed_bytes", lambda _: 1)
     assert len(island.scale(4).citizens) == 4
     island.shutdown()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("cluster")
+def test_a_node_with_an_earlier_release_reports_only_its_free_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read(last: DiskState | None) -> DiskState:
+        return asyncio.run(disks.read_disk(node, str(tmp_path), last))
+
+    def unknown(*_: object) -> None:
+        """Pickled by a name that the worker's module does not have."""
+
+    node = ray.get_runtime_context().get_node_id()
+    assert read(None).total_bytes == shutil.disk_usage(tmp_path).total
+    unknown.__module__, unknown.__qualname__ = disk_space.__name__, "unknown"
+    monkeypatch.setattr(disk_space, "unknown", unknown, raising=False)
+    monkeypatch.setattr(disks, "probe_disk", unknown)
+    with pytest.raises(RayTaskError):
+        read(None)
+    state = read(DiskState(GB, 0))
+    assert state.total_bytes == GB and not state.is_unusable
