@@ -36,9 +36,9 @@ STANDBY_DELAY_S = 3.0
 
 _ALARM = (
     "the coordinator is not responding, so its deputy is serving clients and replacing lost hosts "
-    "and replicas. Scaling and renewals wait until Ray restarts the coordinator, which takes about "
-    "a minute after the loss of its node. Until then, the status shows the deputy as the "
-    "coordinator"
+    "and replicas. Scaling and renewals wait until Ray's head restarts the coordinator, which "
+    "takes about a minute after the loss of its node. Until then, the status shows the deputy as "
+    "the coordinator"
 )
 
 

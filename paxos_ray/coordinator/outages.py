@@ -29,6 +29,9 @@ _NEED_HEAD: frozenset[AlarmKind] = frozenset(
 )
 """The other kinds of alarms whose advice can involve stopping or starting a process."""
 
+DISK_ADVICE = "Fix the full or unwritable disks first. Their voters then restart from their files"
+"""Replaces the advice for a lost majority, which could lead to a needless recovery."""
+
 _HEAD_FIRST = "Bring Ray's head back first, because no process can start without it"
 
 
@@ -82,6 +85,8 @@ def why_no_majority(island: str, report: IslandReport) -> str:
         if dead and (silent := len(missing) - dead):
             cause += f", and {silent} more {'is' if silent == 1 else 'are'} not responding"
     advice = advice_without_majority(island, settings, government, report.dead_citizens)
+    if report.disk_problems:
+        advice = DISK_ADVICE
     return f"There is no majority: {cause}, so writes are blocked. {advice}."
 
 

@@ -6,6 +6,7 @@ keeps scheduling actors there, and they never start.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable, Collection
 from typing import Any
@@ -21,18 +22,28 @@ from paxos_ray.wire.reports import RayAddress
 
 async def raylet_address(node: str) -> RayAddress | None:
     """Return the gRPC address of a node's raylet, or None if Ray cannot tell."""
+    return (await _raylet_addresses()).get(node)
+
+
+async def _raylet_addresses() -> dict[str, RayAddress]:
     with contextlib.suppress(RayError, OSError, RuntimeError):
         records: list[dict[str, Any]] = await in_thread(call_ray, ray.nodes)
-        for record in records:
-            if record["NodeID"] == node:
-                return record["NodeManagerAddress"], record["NodeManagerPort"]
-    return None
+        return {r["NodeID"]: (r["NodeManagerAddress"], r["NodeManagerPort"]) for r in records}
+    return {}
+
+
+async def silent_among(nodes: Collection[str]) -> list[str]:
+    """Return the nodes whose raylets ignore or refuse a probe."""
+    known = await _raylet_addresses() if nodes else {}
+    addresses = {id: address for id, address in known.items() if id in nodes}
+    probes = (process_answers(address, PROCESS_TIMEOUT_S) for address in addresses.values())
+    answers = await asyncio.gather(*probes)
+    return [id for id, answer in zip(addresses, answers, strict=True) if not answer]
 
 
 async def is_node_silent(node: str) -> bool:
     """Return whether a node's raylet ignores or refuses a probe. False if the node is unknown."""
-    address = await raylet_address(node)
-    return address is not None and not await process_answers(address, PROCESS_TIMEOUT_S)
+    return bool(await silent_among([node]))
 
 
 async def choose_responsive(choose: Callable[[Collection[str]], str | None]) -> str | None:

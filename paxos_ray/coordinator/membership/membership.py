@@ -11,7 +11,7 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 
@@ -20,9 +20,9 @@ from ray.exceptions import RayError
 from paxos_ray.citizen.recovery import precedes
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.disks import Disks
-from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, MAX_STARTING, Joining
+from paxos_ray.coordinator.membership.joining import MAX_INSTALL_FAILURES, Joining
+from paxos_ray.coordinator.membership.launches import Launches, Move
 from paxos_ray.coordinator.membership.nodes import Nodes
-from paxos_ray.coordinator.membership.rate_limit import RateLimit
 from paxos_ray.coordinator.membership.renewal import Renewal
 from paxos_ray.coordinator.membership.stored_files import READ_BYTES_PER_S
 from paxos_ray.coordinator.membership.voter_restarts import VoterRestarts
@@ -32,10 +32,9 @@ from paxos_ray.coordinator.relaying.quorum import missing_voters
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.retry import spawn
-from paxos_ray.transport.node_probes import is_node_silent
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.events import counted, sentence
+from paxos_ray.wire.events import counted
 from paxos_ray.wire.reports import Introduction, IslandReport
 from paxos_ray.wire.settings import TargetSize
 
@@ -45,8 +44,6 @@ _CHECK_INTERVAL_S = 0.5
 _FIND_INTERVAL_S = 2.0
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
 _MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, regardless of file size
-_LAUNCH_BURST = 4  # this many lost citizens are replaced immediately
-_LAUNCH_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
 
 
 class Membership:
@@ -59,8 +56,6 @@ class Membership:
         self._failed: set[str] = set()  # citizens that returned but cannot install the state
         self._moving: str | None = None  # the citizen that leaves once its replacement joins
         self._alive: dict[str, str] = {}  # each live citizen's node
-        # For each citizen to be replaced, newest first: how many others shared its node.
-        self._vacancies: list[int] = []
         self.may_move: Callable[[], bool] = lambda: True
         """Returns whether a citizen may start moving to a better node now."""
         clock = asyncio.get_running_loop().time
@@ -71,10 +66,7 @@ class Membership:
         self.disks = Disks(router.settings.storage, clock)
         self.disks.on_recovered = self._on_disk_recovered
         router.failure_handler.on_disk_in_doubt = self._on_disk_in_doubt
-        self._full_disks: list[str] = []  # the nodes that the last launch avoided for their disks
-        self._no_room = ""  # why a missing citizen cannot be launched
-        self._granted_for = TargetSize(-1, 0)  # the target at the last `_launch_limit` refill
-        self._launch_limit = RateLimit(_LAUNCH_INTERVAL_S, clock)
+        self._launches = Launches(router, lambda: self.target, self.nodes, self.disks, self.joining)
         self.can_spare: Callable[[bool], bool] = lambda others: True
         """Returns whether a live citizen may leave now, given whether others are leaving."""
         self._file_bytes = 0  # the size of the largest file in the last survey
@@ -145,7 +137,7 @@ class Membership:
         if government is None or not self.shaped:
             return False
         moving = self._moving or self._next_to_move(_seniority(government))
-        return moving is None or bool(self._no_room)
+        return moving is None or bool(self._launches.obstacle)
 
     def left_to_renew(self) -> list[str]:
         """Return the citizens still awaiting replacement, in the order that they will leave."""
@@ -181,8 +173,8 @@ class Membership:
             leaving.append(f"to be replaced, one at a time: {', '.join(to_renew)}")
         elif self._moving is not None:
             leaving.append(f"{self._moving} leaves once a better placed citizen has joined")
-        if self._no_room:
-            joining.append(self._no_room)
+        if self._launches.obstacle:
+            joining.append(self._launches.obstacle)
         return [*silent, *joining, *leaving, *self._router.queue.notes(), *refused, *errors]
 
     # -- reconciliation -----------------------------------------------------------------------
@@ -232,7 +224,7 @@ class Membership:
         self._failed.intersection_update(government.citizens)
         alive = [id for id in alive if id not in self._failed]
         if not self._alive:
-            self._inherit_vacancies(government, alive)
+            self._launches.inherit_vacancies(government, alive)
         self._note_losses(alive, now)
         if not self._only_adds:
             self._remove_failed(government, alive)
@@ -352,100 +344,14 @@ class Membership:
             joining.paused_until = max(joining.paused_until, now + _REPLACE_DELAY_S)
         for id in lost:
             self.nodes.note_death(self._alive[id])
-        self._note_vacancies(self._alive, lost)
+        self._launches.note_vacancies(self._alive, lost)
         self._alive = self._homes(alive)
 
-    def _note_vacancies(self, homes: Mapping[str, str], ids: Iterable[str]) -> None:
-        """Record that these citizens need replacing. `homes` maps every citizen to its node."""
-        load = Counter(homes.values())
-        for id in ids:
-            load[homes[id]] -= 1
-            self._vacancies.insert(0, load[homes[id]])
-
-    def _inherit_vacancies(self, government: Government, alive: list[str]) -> None:
-        """Record the citizens lost before this process started, perhaps with its predecessor.
-
-        The node is unknown for any that the government has already dropped.
-        """
-        citizens = government.citizens
-        is_founded = len(government.parliament) > 1
-        self._vacancies = [0] * (self.target.citizens - len(citizens) if is_founded else 0)
-        homes = {id: str(citizen.properties.get("node")) for id, citizen in citizens.items()}
-        self._note_vacancies(homes, [id for id in citizens if id not in alive])
-
-    def _launches_allowed(self, missing: int) -> int:
-        """Return how many of the missing citizens to launch now.
-
-        After a new target, all are launched. If citizens keep getting lost, launches are
-        rate-limited so that an unstable node does not cause endless government changes.
-        """
-        if self._granted_for != self.target:
-            self._granted_for = self.target
-            self._launch_limit.refill(self.target.citizens + _LAUNCH_BURST)
-        return self._launch_limit.take(missing)
-
     async def _launch(self, missing: int) -> None:
-        """Launch as many of the missing citizens as are currently allowed."""
-        joining = self.joining
-        if missing <= 0:
-            self._no_room = ""
-        if missing <= 0 or asyncio.get_running_loop().time() < joining.paused_until:
-            return
-        if not self.nodes.eligible:  # this process has just started
-            await self.nodes.refresh()
-        allowed = self._launches_allowed(min(missing, MAX_STARTING - joining.starting))
-        silent: list[str] = []  # Ray would start a citizen there only after a minute
-        for launched in range(allowed):
-            leaving = {*self._leaving, *self._failed, self._moving}
-            staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
-            place = missing - launched - 1
-            may_share = self._vacancies[place] if place < len(self._vacancies) else None
-            occupied = [member.node for member in staying]
-            is_optional = self._moving is not None and self._moving not in self.renewal.ids
-            without = [*self.disks.too_small(), *(self.disks.alarmed if is_optional else ())]
-            choose = partial(self.nodes.for_citizen, occupied, self._seats, may_share)
-            while node := choose([*without, *silent]):
-                if node != self.nodes.here and await is_node_silent(node):
-                    silent.append(node)
-                    if not is_optional:
-                        continue
-                    self._moving = None  # this node may have been the reason to move
-                    self._await_silent_node(allowed - launched)
-                    return
-                copying = sum(m.node == node and m.id in joining.pending for m in staying)
-                if await self.disks.has_room(node, copying, is_optional):
-                    break
-                if self._moving is not None:  # this node may have been the reason to move
-                    self._moving = None
-                    return
-                without.append(node)
-            is_crowded = 2 * (occupied.count(node or "") + 1) > self._seats
-            if silent and (node is None or (is_crowded and may_share is not None)):
-                self._await_silent_node(allowed - launched)
-                return
-            if node is None and without and self.nodes.eligible:
-                self._note_no_room()
-                return
-            self._no_room = ""
-            self._full_disks = without
-            if not await joining.launch(node):
-                return
-
-    def _await_silent_node(self, postponed: int) -> None:
-        """Postpone launches that would give one node a majority, while Ray lists a silent node.
-
-        That node may return, or only its link to this one may be broken.
-        """
-        self._launch_limit.give_back(postponed)
-        self._no_room = "a replacement is waiting for a node that is not responding"
-
-    def _note_no_room(self) -> None:
-        is_new = not self._no_room
-        self._no_room = self.disks.describe()
-        if is_new:
-            text = sentence(f"The island cannot grow because {self._no_room}")
-            title = "A replica cannot join."
-            self._router.events.record("join_failed", "warning", text, title=title, detail=text)
+        move = Move.RENEWAL if self._moving in self.renewal.ids else Move.OPTIONAL
+        leaving = {*self._leaving, *self._failed, self._moving}
+        if not await self._launches.launch(missing, leaving, move if self._moving else Move.NONE):
+            self._moving = None
 
     def _leave(self, id: str, why: str) -> None:
         self._leaving[id] = why
@@ -478,9 +384,9 @@ class Membership:
                 self._finish_move(moving, alive)
         elif self._is_complete():
             self._moving = self._next_to_move(alive)
-            self._vacancies.clear()
+            self._launches.vacancies.clear()
             if self._moving in self._alive:
-                self._note_vacancies(self._alive, [self._moving])
+                self._launches.note_vacancies(self._alive, [self._moving])
 
     def _cancel_move(self) -> None:
         self._moving = None
@@ -510,7 +416,7 @@ class Membership:
         excess = partial(placement.excess_voters, seats=self._seats)
         if moving in self.renewal.ids:  # it has to leave, so only another attempt can do better
             has_room = any(node.id == home for node in nodes.needs.with_room(nodes.all))
-            can_retry = has_room and home not in self._full_disks
+            can_retry = has_room and home not in self._launches.full_disks
             at_home = excess({**homes, newcomer: home}, without=moving)
             return can_retry and at_home < excess(homes, without=moving)
         can_stay = any(node.id == home for node in nodes.eligible)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any
 
 import ray
@@ -50,7 +50,11 @@ ANY_NODE = Needs()
 
 
 def list_files(
-    directory: str, needs: Needs = ANY_NODE, create: bool = False, living: Sequence[str] = ()
+    directory: str,
+    needs: Needs = ANY_NODE,
+    create: bool = False,
+    living: Sequence[str] = (),
+    without: Container[str] = (),
 ) -> tuple[dict[Node, NodeDirectory], list[StoredCitizen]]:
     """List a directory on every node.
 
@@ -63,6 +67,7 @@ def list_files(
         create: Create the directory on the nodes that meet `needs`. Other nodes do not need it, but
             may have files from an earlier launch.
         living: The IDs of live citizens, whose files are not waited for.
+        without: The IDs of nodes to skip.
 
     Returns:
         Each node's listing (see `inspect_directory`), and all files without duplicates.
@@ -72,7 +77,7 @@ def list_files(
     """
     deadline = Deadline(ENDING_S)
     while True:
-        nodes = living_nodes()
+        nodes = [node for node in living_nodes() if node.id not in without]
         eligible = [node for node in nodes if create and needs.fits(node)]
         tasks = {n: run_on_node(n.id, inspect_directory, directory, n in eligible) for n in nodes}
         directories = _gather(tasks, lambda listing: listing.citizens)

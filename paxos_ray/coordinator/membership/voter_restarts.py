@@ -13,6 +13,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.retry import Backoff
 from paxos_ray.storage.inventory import plan_restart
+from paxos_ray.transport.node_probes import silent_among
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.settings import TargetSize
 
@@ -73,7 +74,12 @@ class VoterRestarts:
         elif {*government.parliament} <= {*living}:
             return
         self._search_at = now + self._search_backoff.next_s()
-        _, files = await asyncio.to_thread(list_files, storage, self._nodes.needs, living=living)
+        # Listing a silent node would hold up all replacements for a minute.
+        silent = await silent_among({node.id for node in self._nodes.all} - {self._nodes.here})
+        needs = self._nodes.needs
+        _, files = await asyncio.to_thread(
+            list_files, storage, needs, living=living, without=silent
+        )
         if government is None:
             restart = plan_restart(router.island, files)
             files = list(restart.returning) if restart is not None and restart.enough else []

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 
 from ray.exceptions import RayError
 
-from paxos_ray.coordinator.outages import advice_without_majority
+from paxos_ray.coordinator.outages import DISK_ADVICE, advice_without_majority
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.core.government import Government
 from paxos_ray.retry import spawn
@@ -62,6 +62,8 @@ class Quorum:
             _describe(government, id, members.get(id), id in dead) for id in missing
         )
         advice = advice_without_majority(self._island, self._settings, government, dead)
+        if any(id in members and members[id].disk_full for id in missing):
+            advice = DISK_ADVICE
         return NoQuorum(
             f"no majority: {len(missing)} of the {len(government.parliament)} citizens that vote "
             f"are missing: {details}; writes wait until enough of them are back. {advice}"

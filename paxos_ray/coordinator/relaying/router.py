@@ -34,7 +34,7 @@ from paxos_ray.coordinator.relaying.lines import keep_line
 from paxos_ray.coordinator.relaying.members import LOST, Member, stop
 from paxos_ray.coordinator.relaying.narrator import Narrator
 from paxos_ray.coordinator.relaying.pulse_times import MIN_ANNOUNCE_DELAY_S, PulseTimes
-from paxos_ray.coordinator.relaying.quorum import Quorum, lack_of_room
+from paxos_ray.coordinator.relaying.quorum import GRACE_S, Quorum, lack_of_room
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter, TurnScheduler
 from paxos_ray.coordinator.relaying.state_transfer import StateTransfer
 from paxos_ray.core.government import Government

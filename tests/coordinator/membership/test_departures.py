@@ -38,7 +38,7 @@ class Scene:
         membership.nodes.update(list(self.nodes.values()))
         membership.joining.launch = self._launch
         membership._remove = lambda _: asyncio.sleep(0)
-        membership._launches_allowed = lambda missing: missing
+        membership._launches._allowed = lambda missing: missing
         self.launched: dict[str, str] = {}
         self._ids = map(str, count())
         for home in homes:

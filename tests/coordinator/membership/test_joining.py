@@ -30,7 +30,7 @@ def ray(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def joining_of(router: Router) -> Joining:
     """Return a `Joining` for an island on one node."""
-    nodes: Any = SimpleNamespace(eligible=["here"], for_citizen=lambda *_: None)
+    nodes: Any = SimpleNamespace(here="here", eligible=["here"], for_citizen=lambda *_: None)
     return Joining(router, lambda: TargetSize(1, 3), nodes)
 
 

@@ -285,7 +285,7 @@ def test_when_a_majority_is_back_the_other_citizens_get_more_time_to_return() ->
             introduction: Any = SimpleNamespace(node="here", target=membership.target)
             member.introduction = introduction
         launched: list[int] = []
-        membership._launches_allowed = lambda missing: launched.append(missing) or 0  # type: ignore
+        membership._launches._allowed = lambda missing: launched.append(missing) or 0  # type: ignore
         long_ago = asyncio.get_running_loop().time() - 100
         router.members["b"].hung_at = router.members["c"].hung_at = long_ago
         await membership._reconcile()
@@ -383,13 +383,13 @@ def test_each_node_is_searched_once_for_the_large_file_of_a_dead_voter(
 ) -> None:
     listed = []
 
-    def list_files(*_: object, living: list[str]) -> Any:
+    def list_files(*_: object, living: list[str], without: list[str]) -> Any:
         listed.append(living)
         return {}, []
 
     async def run() -> None:
         router = Router("island", Settings(storage="/data", storage_sync=sync))
-        cluster: Any = SimpleNamespace(needs=None)
+        cluster: Any = SimpleNamespace(needs=None, here="here")
         restarts = VoterRestarts(router, lambda: TargetSize(2, 3), cluster)
         router.members.update({id: Member(id, Silent()) for id in "abc"})
         voters = government("bc", "a", "", number=9, acclimated="abc")

@@ -1,0 +1,152 @@
+"""Decides when and on which nodes an island's missing citizens start. `Joining` starts them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Mapping
+from enum import Enum, auto
+
+from paxos_ray.coordinator.membership.disks import Disks
+from paxos_ray.coordinator.membership.joining import MAX_STARTING, Joining
+from paxos_ray.coordinator.membership.nodes import Nodes
+from paxos_ray.coordinator.membership.rate_limit import RateLimit
+from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.core.government import Government
+from paxos_ray.transport.node_probes import is_node_silent
+from paxos_ray.wire.events import sentence
+from paxos_ray.wire.settings import TargetSize
+
+_BURST = 4  # this many lost citizens are replaced immediately
+_INTERVAL_S = 5.0  # after that, one citizen is launched per interval
+
+
+class Move(Enum):
+    """Whether one of the missing citizens takes over from a live one, and why."""
+
+    NONE = auto()
+    RENEWAL = auto()
+    OPTIONAL = auto()  # to reach a better node
+
+
+class Launches:
+    """Launches one island's missing citizens. `target` returns the latest target size."""
+
+    def __init__(
+        self,
+        router: Router,
+        target: Callable[[], TargetSize],
+        nodes: Nodes,
+        disks: Disks,
+        joining: Joining,
+    ) -> None:
+        self.obstacle = ""
+        """Why a missing citizen cannot be launched, if there is a reason."""
+        self.full_disks: list[str] = []
+        """The nodes that the last launch avoided because of their disks."""
+        self.vacancies: list[int] = []
+        """For each citizen to be replaced, newest first: how many others shared its node."""
+        self._router = router
+        self._target = target
+        self._nodes = nodes
+        self._disks = disks
+        self._joining = joining
+        self._limit = RateLimit(_INTERVAL_S, asyncio.get_running_loop().time)
+        self._granted_for = TargetSize(-1, 0)  # the target at the last refill of `_limit`
+
+    def note_vacancies(self, homes: Mapping[str, str], ids: Iterable[str]) -> None:
+        """Record that these citizens need replacing. `homes` maps every citizen to its node."""
+        load = Counter(homes.values())
+        for id in ids:
+            load[homes[id]] -= 1
+            self.vacancies.insert(0, load[homes[id]])
+
+    def inherit_vacancies(self, government: Government, alive: list[str]) -> None:
+        """Record the citizens lost before this relay took over, perhaps with its predecessor.
+
+        The node is unknown for any that the government has already dropped.
+        """
+        citizens = government.citizens
+        is_founded = len(government.parliament) > 1
+        self.vacancies = [0] * (self._target().citizens - len(citizens) if is_founded else 0)
+        homes = {id: str(citizen.properties.get("node")) for id, citizen in citizens.items()}
+        self.note_vacancies(homes, [id for id in citizens if id not in alive])
+
+    async def launch(
+        self, missing: int, leaving: Container[str | None] = (), move: Move = Move.NONE
+    ) -> bool:
+        """Launch as many of the missing citizens as are currently allowed.
+
+        The citizens in `leaving` do not count toward their nodes' load. Returns False if the `move`
+        must be reconsidered, because the node that may have been its reason is unusable.
+        """
+        joining, nodes = self._joining, self._nodes
+        if missing <= 0:
+            self.obstacle = ""
+        if missing <= 0 or asyncio.get_running_loop().time() < joining.paused_until:
+            return True
+        if not nodes.eligible:  # this process has just started
+            await nodes.refresh()
+        allowed = self._allowed(min(missing, MAX_STARTING - joining.starting))
+        seats = self._router.settings.seats(self._target().citizens)
+        is_optional = move is Move.OPTIONAL
+        silent: list[str] = []  # Ray would start a citizen there only after a minute
+        for launched in range(allowed):
+            staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
+            place = missing - launched - 1
+            may_share = self.vacancies[place] if place < len(self.vacancies) else None
+            occupied = [member.node for member in staying]
+            without = [*self._disks.too_small(), *(self._disks.alarmed if is_optional else ())]
+            while node := nodes.for_citizen(occupied, seats, may_share, [*without, *silent]):
+                if node != nodes.here and await is_node_silent(node):
+                    silent.append(node)
+                    if is_optional:
+                        self._await_silent_node(allowed - launched)
+                        return False
+                    continue
+                copying = sum(m.node == node and m.id in joining.pending for m in staying)
+                if await self._disks.has_room(node, copying, is_optional):
+                    break
+                if move is not Move.NONE:
+                    return False
+                without.append(node)
+            is_crowded = may_share is not None and 2 * (occupied.count(node or "") + 1) > seats
+            if silent and (node is None or is_crowded):
+                self._await_silent_node(allowed - launched)
+                break
+            if node is None and without and nodes.eligible:
+                self._note_full_disks()
+                break
+            self.obstacle = ""
+            self.full_disks = without
+            if not await joining.launch(node):
+                break
+        return True
+
+    def _allowed(self, missing: int) -> int:
+        """Return how many of the missing citizens to launch now.
+
+        After a new target, all are launched. If citizens keep getting lost, launches are
+        rate-limited so that an unstable node does not cause endless government changes.
+        """
+        if self._granted_for != (target := self._target()):
+            self._granted_for = target
+            self._limit.refill(target.citizens + _BURST)
+        return self._limit.take(missing)
+
+    def _await_silent_node(self, postponed: int) -> None:
+        """Postpone launches until a silent node responds or Ray gives up on it.
+
+        That is better than gathering a majority on another node, since the silent one may return
+        or may be behind a broken link.
+        """
+        self._limit.give_back(postponed)
+        self.obstacle = "a replacement is waiting for a node that is not responding"
+
+    def _note_full_disks(self) -> None:
+        is_new = not self.obstacle
+        self.obstacle = self._disks.describe()
+        if is_new:
+            text = sentence(f"The island cannot grow because {self.obstacle}")
+            title = "A replica cannot join."
+            self._router.events.record("join_failed", "warning", text, title=title, detail=text)
