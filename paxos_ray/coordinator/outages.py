@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Collection, Iterator
 
 from paxos_ray.core.government import Government
-from paxos_ray.wire.events import Alarm, AlarmKind
+from paxos_ray.wire.events import UNREACHABLE_HEAD, Alarm, AlarmKind
 from paxos_ray.wire.reports import IslandReport
 from paxos_ray.wire.settings import Settings
 
@@ -44,7 +44,7 @@ def head_alarms(report: IslandReport) -> Iterator[Alarm]:
             "or replaced, and new programs cannot connect. Bring the head back before the other "
             "nodes give up on it, and do not stop any process or node until then"
         )
-        yield Alarm("head_unreachable", "the unreachable head", line)
+        yield Alarm("head_unreachable", UNREACHABLE_HEAD, line)
 
 
 def with_caution(alarm: Alarm, report: IslandReport) -> Alarm:

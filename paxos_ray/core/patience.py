@@ -28,14 +28,21 @@ one, and they would lower the timeout just before the slow step needs it.
 
 
 class Patience:
-    """The adaptive multiplier for a `base` timeout. All times use the same unit as `base`."""
+    """The adaptive multiplier for a `base` timeout. All times use the same unit as `base`.
 
-    __slots__ = ("_base", "_max_stretch", "_needed", "_since", "stretch")
+    A stretch is kept for at most `max_memory` after it was last needed. Set that for a timeout that
+    detects lost processes, or else each outage would slow down the next failover.
+    """
 
-    def __init__(self, base: float, max_stretch: int = MAX_STRETCH) -> None:
+    __slots__ = ("_base", "_max_memory", "_max_stretch", "_needed", "_since", "stretch")
+
+    def __init__(
+        self, base: float, max_stretch: int = MAX_STRETCH, max_memory: float = float("inf")
+    ) -> None:
         self.stretch = 1
         self._base = base
         self._max_stretch = max_stretch
+        self._max_memory = max_memory
         self._since = 0.0  # when the full stretch was last needed
         self._needed = 1  # the largest stretch that was needed since then
 
@@ -59,7 +66,8 @@ class Patience:
             return
         wanted = 1 + int(_HEADROOM * took // self._base)
         self._need(min(wanted, 2 * self.stretch), now)
-        if now - self._since >= _TIMEOUTS_BEFORE_SHRINKING * self.stretch * self._base:
+        memory = min(_TIMEOUTS_BEFORE_SHRINKING * self.stretch * self._base, self._max_memory)
+        if now - self._since >= memory:
             self._set_stretch(self._needed, now)
 
     def _need(self, stretch: int, now: float) -> None:

@@ -300,6 +300,8 @@ class Alarm(NamedTuple):
     text: str
 
 
+UNREACHABLE_HEAD: Final = "the unreachable head"
+
 # `IslandReport.program_alarms` identifies these three kinds only by name.
 
 LOST_COORDINATOR: Final = "the lost coordinator"

@@ -223,8 +223,10 @@ def test_calls_return_from_a_lost_deputy_to_a_coordinator_that_only_paused():
 
 def test_earlier_outages_do_not_slow_down_a_failover():
     async def scenario(island):
-        for role in ("coordinator", "deputy", "coordinator"):
-            since, lost = island.clock(), cut(island, role)
+        for role in ("coordinator", "majority", "deputy", "coordinator"):
+            machines = {**machines_by_role(island), "majority": island.voter_machines()[1]}
+            since, lost = island.clock(), [machines[role]]
+            island.network.cut(machines[role])
             await keeps_serving(island, ANY, lost)
             assert island.longest_wait_s(since, lost) < 1.0
             await repair(island, 3, ANY, lost)
@@ -296,6 +298,7 @@ def test_an_isolated_coordinator_does_not_claim_that_writes_paused():
         pauses = await island.events("pause")
         assert max(event.pause_s or 0.0 for event in pauses) < 4.0
         assert any("continued through the deputy" in event.text for event in pauses)
+        assert not any("head is down" in event.text for event in await island.events("alarm"))
 
     play(scenario, 3, 3)
 

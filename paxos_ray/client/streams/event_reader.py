@@ -42,6 +42,7 @@ LONG_POLL_S = 2.0
 _UNTRUSTED_POLL_S = 0.25  # the poll time until the starting position is known to be in the log
 _SHORT_POLL_S = 0.005  # the poll time for a watch whose timeout has expired
 _ANSWER_TIMEOUT_S = 1.0  # the initial allowance for a late response
+_CALM_S = 10.0  # the allowance shrinks again once responses have been on time for this long
 _STALLED_S = 3.0  # a citizen with no new entries for this long may be partitioned
 _CHECK_INTERVAL_S = 0.5
 _RETURN_DELAYS_S = 2.0, 300.0  # initial and maximum delay before retrying the first choice
@@ -118,7 +119,7 @@ class EventReader:
         self._finding = False
         self._locating = False
         self._not_before = 0.0
-        self._patience = Patience(_ANSWER_TIMEOUT_S + LONG_POLL_S)
+        self._patience = Patience(_ANSWER_TIMEOUT_S + LONG_POLL_S, max_memory=_CALM_S)
         self._backoff = Backoff(RETRY_DELAY_S, MAX_RETRY_DELAY_S)
         self._return_backoff = Backoff(*_RETURN_DELAYS_S)
         self._return_at: float | None = None  # when to try the first choice again
@@ -273,14 +274,11 @@ class EventReader:
     async def _check_progress(self, id: str, upto: Position) -> None:
         """Check whether a citizen with no recent events or entries is cut off from the leader."""
         holders = await self._ask_coordinator("holders", upto, id, 0.0)
-        if holders is None:
-            link = self._client.link
-            holders = await link.ask_deputy("holders", upto, id, 0.0, limit_s=_ANSWER_TIMEOUT_S)
         if holders and id not in holders:
             self._avoid(id)
 
     async def _ask_coordinator(self, method: str, *arguments: Any) -> Any:
-        """Call the coordinator and return the result, or None if it does not respond.
+        """Call the coordinator, or else an acting deputy. Returns None if neither responds.
 
         Raises `NotAdmitted`, or `IslandShutDown` if the coordinator has exited without a successor.
         """
@@ -293,9 +291,7 @@ class EventReader:
         except Exception as error:
             if isinstance(error, NotAdmitted):
                 raise
-            if isinstance(error, TimeoutError):
-                self._patience.failed(real_time.monotonic())
-        return None
+        return await link.ask_deputy(method, *arguments, limit_s=_ANSWER_TIMEOUT_S)
 
     def _locate(
         self, buffers: list[EventBuffer], then: Callable[[EventBuffer, Position], None]

@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
+from math import inf
 from typing import Any
 
 from ray.exceptions import ActorUnavailableError, RayError
@@ -65,6 +66,9 @@ WITNESSES = 6
 WINDOW_S = 15.0
 """The longest response time is remembered for between one and two windows of this length."""
 
+OUTAGE_S = 10.0
+"""Citizens that return after this long were cut off, which says nothing about their speed."""
+
 TIMEOUT_FACTOR = 4.0
 """Silence becomes suspicious at this multiple of the longest response time."""
 
@@ -96,7 +100,7 @@ class AnswerTimes:
         self._last = longest_s
         self._present = 0.0
         self._patience = Patience(QUIET_S + PROBE_LIMIT_S)  # for the upper limits
-        self._silent: set[str] = set()
+        self._silent: dict[str, float] = {}  # when each silent citizen was first seen to be so
         self._seen: dict[str, tuple[float, float]] = {}
 
     def note(self, took_s: float) -> None:
@@ -114,7 +118,7 @@ class AnswerTimes:
             self._ends = now + WINDOW_S
             self._last, self._present = self._present, 0.0
         pending = {}
-        silent, longest_s = set(), 0.0
+        silent, longest_s = {}, 0.0
         slow_s = (QUIET_S + PROBE_LIMIT_S) * self._patience.stretch
         for member in members:
             if member.is_slow:  # it must not delay the detection of other failures
@@ -122,11 +126,11 @@ class AnswerTimes:
             began = min(member.calls.values(), default=now)
             before, took_s = self._seen.get(member.id, (began, 0.0))
             if not member.able:
-                silent.add(member.id)
+                silent[member.id] = self._silent.get(member.id, now)
                 if member.id in self._seen and now - before < slow_s:
                     pending[member.id] = before, now - before
                 continue
-            if member.id in self._silent and len(self._silent) > 1:
+            if len(self._silent) > 1 and now - self._silent.get(member.id, -inf) < OUTAGE_S:
                 self._patience.failed(now)
             if before != began:
                 longest_s = max(longest_s, took_s)

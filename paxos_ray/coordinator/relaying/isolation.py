@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from paxos_ray.wire.events import IslandEvent, duration
+from paxos_ray.wire.events import UNREACHABLE_HEAD, IslandEvent, duration
 
 COORDINATOR_VIEW = "coordinator"
 """The subject of a coordinator's `quorum_lost`, `quorum_regained` and `pause` events."""
@@ -25,6 +25,7 @@ _EARLIER_S = 0.001
 
 _CUT_OFF = "The coordinator was cut off from a majority of the voters."
 _SERVED = "Its deputy could still reach them and kept serving the clients on their side."
+_NO_HEAD = "The isolated coordinator could not reach the Ray head either."
 _CORRECTED: dict[str, dict[str, Any]] = {
     "quorum_lost": {"text": f"{_CUT_OFF} {_SERVED}", "title": _CUT_OFF, "detail": _SERVED},
     "down": {"kind": "degraded", "text": f"The island is degraded. {_CUT_OFF}"},
@@ -75,3 +76,5 @@ def _corrected(period: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
         if event.severity == "error" and event.kind in _CORRECTED:
             earlier = event.time - _EARLIER_S
             yield replace(event, time=earlier, severity="warning", **_CORRECTED[event.kind])
+        elif event.subject == UNREACHABLE_HEAD and event.kind == "alarm" and event.text != _NO_HEAD:
+            yield replace(event, time=event.time - _EARLIER_S, text=_NO_HEAD, detail=_NO_HEAD)

@@ -24,6 +24,7 @@ from paxos_ray.procession import END
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import EventsGone, ProcessForked
 from tests.client.streams.fake_client import BEGAN, Client, Process, coordinator
+from tests.support.fake_cluster import simulated_loop
 from tests.support.soon import until
 
 SOON_S = 30.0
@@ -223,3 +224,48 @@ def test_the_watches_of_a_closed_client_end() -> None:
     for each in (buffer, watched(client)[0]):
         with pytest.raises(ProcessForked):
             each.take()
+
+
+def test_earlier_outages_do_not_delay_the_failover_of_a_watch(monkeypatch):
+    """Callers wait for a run's result with a watch."""
+    silent = set()
+
+    def process(name, **answers):
+        def ask(method, arguments, done):
+            if name not in silent:
+                loop.call_later(0.1, done, answers[method], None)
+
+        return SimpleNamespace(ask=ask)
+
+    def citizen(id):
+        return process(id, watch=seal([(AVAILABLE, (), BEGAN, BEGAN)]))
+
+    async def play():
+        seats = {"majority": ("a", "b"), "parliament": ("a", "b", "c"), "constituents": ()}
+        progress = SimpleNamespace(government=SimpleNamespace(position=BEGAN, **seats))
+        relay = process("coordinator", progress=progress, holders=())
+        client = Client(relay, a=citizen("a"), b=citizen("b"), c=citizen("c"))
+        reader = EventReader(client)
+        reader.add(buffer := EventBuffer("lock", None, BEGAN, 1_000))
+        pauses_s = []
+        for _ in range(4):
+            await asyncio.sleep(15.0)
+            began, lost = loop.time(), buffer.citizen
+            silent.update({"coordinator", lost})
+            while buffer.citizen in (None, lost):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+            pauses_s.append(loop.time() - began)
+            await asyncio.sleep(30.0)
+            silent.clear()
+        buffer.close()
+        await asyncio.sleep(15.0)
+        return pauses_s
+
+    async def in_thread(work, *arguments):
+        return work(*arguments)
+
+    with simulated_loop(monkeypatch) as loop:
+        monkeypatch.setattr(module, "shared_loop", lambda: loop)
+        monkeypatch.setattr(module.real_time, "monotonic", loop.time)
+        monkeypatch.setattr(citizen_directory, "in_thread", in_thread)
+        assert max(loop.run_until_complete(play())) < 3.5

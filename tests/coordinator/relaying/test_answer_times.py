@@ -83,3 +83,11 @@ def test_the_upper_limit_grows_for_a_while_if_several_were_suspected_in_vain(qui
     quiet.first.able = True
     assert quiet.observe(WINDOW_S + 2) == 2 * MOST_S
     assert quiet.observe(WINDOW_S + 12) == MOST_S
+
+
+def test_an_outage_does_not_raise_the_upper_limit(quiet: Setup) -> None:
+    quiet.times.note(10.0)
+    quiet.first.able = quiet.second.able = False
+    quiet.observe(1)
+    quiet.first.able = True
+    assert quiet.observe(WINDOW_S + 2) == MOST_S
