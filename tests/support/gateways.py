@@ -54,9 +54,11 @@ class Gateways(Programs):
             disconnect(f":{port}")
         super().__exit__(*details)
 
-    def command(self, *options: object, island="shop", secret=SECRET, **popen) -> subprocess.Popen:
+    def command(
+        self, *options: object, island="shop", secret=SECRET, env=os.environ, **popen
+    ) -> subprocess.Popen:
         """Run the command with exactly these options."""
-        variables = {**os.environ, "PAXOS_RAY_SECRET": secret}
+        variables = {**env, "PAXOS_RAY_SECRET": secret}
         words = "-m", "paxos_ray.cli", "gateway", island, *map(str, options)
         return super().start(*words, env=variables, **popen)
 
