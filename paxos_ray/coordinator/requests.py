@@ -68,7 +68,7 @@ async def progress_with(
 ) -> Progress:
     """Add the data that a client requests through the extra arguments of `Coordinator.progress`.
 
-    A client of 0.15 or 0.16 that has met a coordinator of 0.14 keeps sending these instead of
+    A client of 0.16 that has met a coordinator of 0.14 keeps sending these instead of
     requests, even after renewals. Delete this function once 0.16 is no longer served.
     """
     answer = handlers.answer_async

@@ -45,13 +45,12 @@ from paxos_ray.machines.errors import (
     TurnCancelled,
     UnknownMethod,
 )
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import Operation, without_key
 from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
-from paxos_ray.wire.errors import InvalidArgument, UpgradeNeeded
+from paxos_ray.wire.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from paxos_ray.durable.actors import Actors
@@ -90,9 +89,6 @@ class ActorGroup(Protocol):
 
     def full(self) -> Mapping[str, int]:
         """See `Host.full`."""
-
-    def level(self) -> int:
-        """Return the island's feature level, as last seen by the host."""
 
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""
@@ -377,7 +373,6 @@ class ActorContext(CallingContext):
         Raises:
             InvalidArgument: The expression, zone or `catch_up` is invalid, or the expression never
                 matches.
-            UpgradeNeeded: `catch_up` is set and the island's feature level is below 20.
 
         #### Expression syntax
 
@@ -421,11 +416,6 @@ class ActorContext(CallingContext):
         """
         self._check_open()
         cron = Cron.of(expression, zone, catch_up)
-        if catch_up is not None and self._group.level() < Feature.MISSED_SCHEDULES:
-            raise UpgradeNeeded(
-                "catch_up needs a newer paxos_ray than some citizens of this island run: install "
-                "it on every node, then renew the island"
-            )
         # A host whose clock is behind must not schedule the time it is handling a second time.
         after = max(self.now, self.scheduled_time or _EPOCH)
         after_ms = (after - _EPOCH) // timedelta(milliseconds=1)

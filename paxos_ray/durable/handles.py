@@ -240,8 +240,7 @@ class ActorMethod(ObjectMethod):
             UnknownMethod: The method is not a workflow.
             InvalidArgument: An option is invalid, or a durable actor method, including a workflow,
                 tried to join a run.
-            UpgradeNeeded: `if_open="join"` was used below feature level 20, or `"join_queued"`
-                below level 21.
+            UpgradeNeeded: `if_open="join_queued"` was used below feature level 21.
             NoContext: `in_parents_place` was used without a parent.
 
         Example:

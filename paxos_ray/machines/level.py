@@ -25,7 +25,7 @@ FIRST: Final = 1
 LEVEL: Final = 22
 """The highest level that this release supports."""
 
-OLDEST_SERVED: Final = 19
+OLDEST_SERVED: Final = 20
 """The level of the oldest release that can run alongside this one.
 
 Callers can assume all features up to this level, because a client never uses an island below it. An

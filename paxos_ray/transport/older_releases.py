@@ -59,7 +59,7 @@ def refuse_older_citizens(
     introductions = introductions_of(citizens, limit_s)
     older = [each for each in introductions if each.level < OLDEST_SERVED]
     if older:
-        raise older_citizens_error(island, [each.identity.id for each in older])
+        raise older_citizens_error(island, older)
     return introductions
 
 

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from os import PathLike
+from typing import TYPE_CHECKING
 
 from paxos_ray.core.errors import InvalidArgument as InvalidArgument
 from paxos_ray.core.errors import PaxosError as PaxosError
 from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.urls import redact_text, redact_url
+
+if TYPE_CHECKING:
+    from paxos_ray.wire.reports import Introduction
 
 RELAY_RESTARTING = "the relay is restarting"
 """Part of the error that a relay rejects calls with before it exits.
@@ -296,10 +301,17 @@ def old_package_text(island: str, node: str, level: int) -> str:
     )
 
 
-def older_citizens_error(island: str, ids: list[str]) -> UpgradeNeeded:
-    """Build the error for citizens that are too old to run alongside this release."""
+def older_citizens_error(island: str, older: Sequence[Introduction]) -> UpgradeNeeded:
+    """Build the error for citizens that offer a feature level too low for this release."""
+    ids = [citizen.identity.id for citizen in older if not citizen.keeps_level]
+    if not ids:
+        return UpgradeNeeded(
+            f"island {island!r} keeps feature level {older[0].level} from an earlier upgrade, and "
+            "this release needs a higher one. Commit to that upgrade with `paxos-ray raise-level`, "
+            "and then attach to the island again"
+        )
     return UpgradeNeeded(
-        f"island {island!r} has citizens of paxos_ray 0.14 or earlier ({', '.join(sorted(ids))}), "
+        f"island {island!r} has citizens of paxos_ray 0.15 or earlier ({', '.join(sorted(ids))}), "
         "which cannot run alongside this release. To keep it running, upgrade it through 0.16: "
         "install that release on every node and run its `paxos-ray renew`. If the island is older "
         "than 0.14, do the same with 0.14 first. Alternatively, if the island is stored, run "

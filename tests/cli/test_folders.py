@@ -23,6 +23,8 @@ from paxos_ray.embedding.ownership import current_owner
 from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.lines import local
 from paxos_ray.lines.handshake import Handshake
+from paxos_ray.machines.level import OLDEST_SERVED
+from tests.released.installed import OLDEST_SERVED_RELEASE
 from tests.support.soon import SOON_S, until
 
 RELEASED = Path(__file__).parents[1] / "released"
@@ -252,11 +254,11 @@ def test_a_folder_with_several_citizens_is_rejected_and_keeps_its_files(embed, r
 
 
 def test_a_visit_keeps_the_feature_level(embed):
-    shutil.copytree(RELEASED / "0.15.0" / "pipelines", "state/pipelines")
+    shutil.copytree(RELEASED / OLDEST_SERVED_RELEASE / "pipelines", "state/pipelines")
     with closing(StoredFolder("state")) as folder:
         island = folder.attach("pipelines", None)
         assert island.counter("sold").increment() == 1
-        assert island._client.level == 19
+        assert island._client.level == OLDEST_SERVED
 
 
 def test_a_long_path_and_a_copy(embed, program):

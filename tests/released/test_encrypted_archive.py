@@ -1,4 +1,4 @@
-"""Earlier releases never write to an encrypted archive, and can read all files below level 20."""
+"""Releases before 0.16 never write to an encrypted archive, and their archives can be continued."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from paxos_ray.storage.archives.layout import folders
 from tests.released.framed import ARCHIVES
 from tests.released.installed import unpacked
 from tests.support.backup_files import description_of, new_key
-from tests.support.soon import await_status
 
 pytestmark = pytest.mark.slow
 
@@ -28,6 +27,15 @@ OPEN_AS_CITIZEN = """
 from paxos_ray.storage.archive_writer import ArchiveWriter
 url, republic = sys.argv[1:]
 ArchiveWriter(url, "encrypted", republic, None, None, folder=(2, republic)).open()
+"""
+
+FILL_ARCHIVE = """
+import time
+island = paxos_ray.embed("shop", storage=sys.argv[1], archive=sys.argv[2])
+while island.status().archive.position is None:
+    time.sleep(0.05)
+island.counter("sold").increment(5)
+island.shutdown()
 """
 
 RESTORE = """
@@ -54,21 +62,10 @@ def test_a_rollback_to_an_earlier_folder_writes_no_plaintext(tmp_path):
     assert result.is_intact and result.ciphertext_only == result.files
 
 
-def test_the_format_changes_only_with_the_level(tmp_path, monkeypatch):
+def test_an_archive_from_below_level_20_continues_in_the_new_format(tmp_path):
     archive = tmp_path / "archive"
-    with monkeypatch.context() as patch:
-        patch.setattr("paxos_ray.citizen.kept_level.LEVEL", 19)
-        island = paxos_ray.embed("shop", storage=tmp_path, archive=archive)
-        try:
-            await_status(island, lambda status: status.archive.position is not None)
-            island.counter("sold").increment(5)
-            backup = island.backup(tmp_path / "backup")
-            with pytest.raises(paxos_ray.UpgradeNeeded):
-                island.backup(tmp_path / "backup", encrypt_to=new_key().public)
-        finally:
-            island.shutdown()
-    ran = run_in_0_15(RESTORE, tmp_path, backup.url, archive)
-    assert ran.stdout.split() == ["5", "5"], ran.stderr
+    ran = run_in_0_15(FILL_ARCHIVE, tmp_path, archive)
+    assert ran.returncode == 0, ran.stderr
 
     island = paxos_ray.embed("shop", storage=tmp_path, archive=archive)
     island.counter("sold").increment(2)

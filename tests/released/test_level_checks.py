@@ -22,6 +22,10 @@ STILL_NEEDED = {
     ("citizen/changed_rows.py", "STATE_FILE"),
     ("citizen/digests.py", "PAGED_STATE"),
     ("citizen/scrubbing/earlier_releases.py", "ERASURE"),
+    ("citizen/scrubbing/earlier_releases.py", "SCRUB"),
+    ("storage/backups/frames.py", "FRAMED_BACKUPS"),
+    # Stored requests have digests of this level.
+    ("durable/workflows/client/asking.py", "REPLIES"),
     # A replicated method that uses a handle must fail on replay as it did originally.
     ("handles/methods.py", "DURABLE_ACTORS"),
     # A shutdown is a way to upgrade from any release.

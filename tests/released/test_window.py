@@ -9,10 +9,12 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import OLDEST_SERVED
 from tests.released.installed import (
     BRIDGES,
     CITIZENS,
     COMMITS,
+    NEWEST,
     RENEW,
     Failed,
     Packages,
@@ -31,7 +33,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 HERE = Path(__file__).parent
 TOO_OLD = [*COMMITS][-3]
 REFUSAL = (
-    r"has citizens of paxos_ray 0\.14 or earlier .* through 0\.16.* 0\.14 first.*shutdown.* backup"
+    r"has citizens of paxos_ray 0\.15 or earlier .* through 0\.16.* 0\.14 first.*shutdown.* backup"
 )
 ATTACH = "(island := paxos_ray.attach('shop'))"
 HAS_STATE_FILES = "all(not c.conversion and c.state_file_bytes for c in island.status().citizens)"
@@ -139,6 +141,22 @@ def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> 
         new.ask(launch(tmp_path / "storage"))
         assert new.ask("island.counter('sold').value()") == len(counted)
         assert_replicas_agree(new)
+
+
+def test_a_level_that_is_kept_for_a_rollback_to_it_must_be_raised_first(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, TOO_OLD)
+    with cluster(packages) as start_client:
+        old, between, new = map(start_client, (packages.old, packages.of(NEWEST), packages.new))
+        old.ask("str(paxos_ray.launch('shop', 3, progress=False).counter('sold').increment())")
+        packages.install_beside(NEWEST)
+        between.ask(f"str({ATTACH}.renew(keep_level=True, timeout_s=LIMIT_S))")
+
+        packages.install_beside()
+        advice = f"keeps feature level {OLDEST_SERVED - 1} .* `paxos-ray raise-level`"
+        assert_refused(new, f"{ATTACH}.renew()", advice)
+        code, message = new.ask(COMMAND.format("raise-level shop"))
+        assert code == 0, message
+        assert new.ask(f"{ATTACH}.counter('sold').increment()") == 2
 
 
 def test_a_renewal_that_has_replaced_only_the_citizens_is_completed(tmp_path: Path) -> None:

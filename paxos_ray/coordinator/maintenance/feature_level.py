@@ -93,7 +93,7 @@ def _report_older_citizens(router: Router) -> bool:
     island down or back it up.
     """
     older = [
-        member.id
+        member.introduction
         for member in router.members.values()
         if member.introduction is not None and member.introduction.level < OLDEST_SERVED
     ]

@@ -190,7 +190,7 @@ class Activations:
         entry = _retry_entry(turn.payload) if turn.is_retry else self._start_entry(turn.payload)
         if not turn.is_retry and turn.method in self._runner.code.field_defaults:
             with timeout_suspended(turn):  # the arguments may be large
-                entry = record_defaults(self._runner, turn.method, entry)
+                entry = record_defaults(self._runner.code, turn.method, entry)
         content = large_values.content_of(entry.payload)
         if content is not None:  # the caller retains large arguments only until the run starts
             keeping = Outgoing(self._name_of(turn).keeping(content), 0, len(entry.payload))
@@ -333,7 +333,7 @@ class Activations:
         start = self._start_entry(arguments)._replace(number=execution.continuations + 1)
         if loaded.workflow.method in loaded.runner.code.field_defaults:
             with timeout_suspended(turn):
-                start = record_defaults(loaded.runner, loaded.workflow.method, start)
+                start = record_defaults(loaded.runner.code, loaded.workflow.method, start)
         signals = []
         for signal in execution.inbox.unread():
             kept = Entry(signal.kind, signal.name, signal.payload, time_ms=signal.time_ms)

@@ -165,10 +165,6 @@ class Runner:
         """Return the stores that cannot accept more messages. See `Host.full`."""
         return self._full()
 
-    def level(self) -> int:
-        """Return the island's feature level, as last seen by this process."""
-        return self._client.level
-
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """Pickle a timer's arguments or a value in a run's output."""
         return pack_arguments(self._client, method, args, {})

@@ -383,7 +383,6 @@ class Run(Identified, Generic[R]):
             IdempotencyConflict: The key was used with another name or value.
             InvalidArguments: The value cannot be pickled, or does not fit the run's classes.
             TooManyMessages: The run has 10,000 unanswered requests, or too many signals wait.
-            UpgradeNeeded: The island has citizens of a release before 0.16.
         """
         key = IdempotencyKey.checked(idempotency_key, idempotency_ttl_ms)
         asking = self._asking(Blocking(self._client), name, timeout_s)

@@ -256,8 +256,8 @@ class RunStarter(NamedTuple):
                 "method's commit, so it cannot wait to learn its run. Start it from a step, as in "
                 f"`await step(method.options({option}).start, …)`"
             )
-        level = Feature.JOINABLE_RUNS if only_queued else Feature.JOINED_STARTS
-        await waiter.require(level, self.patience_s)
+        if only_queued:
+            await waiter.require(Feature.JOINABLE_RUNS, self.patience_s)
 
     def _key_for_join(
         self, step: CallingStep, args: Fields, kwargs: dict[str, Any]

@@ -11,7 +11,6 @@ from itertools import chain
 from pathlib import Path
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.feature_level import require
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.progress import display
 from paxos_ray.core.log import NOTHING
@@ -29,13 +28,12 @@ from paxos_ray.island.backups.state_copy import Donor, with_rows
 from paxos_ray.island.control import Control
 from paxos_ray.island.events import tell_coordinator
 from paxos_ray.local.link import LocalLink
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.backup_file import KIND, Backup, save
 from paxos_ray.storage.backups.drafts import delete_abandoned_drafts, locked_draft
 from paxos_ray.storage.backups.encryption import Encryption, new_naming_key, parse_recipients
-from paxos_ray.storage.backups.frames import framing_at
+from paxos_ray.storage.backups.frames import Framing
 from paxos_ray.storage.backups.replacement import Replacement
 from paxos_ray.storage.copy_totals import WrongTotals
 from paxos_ray.storage.locations import is_backup_folder, new_backup_url, url_of, writing
@@ -142,7 +140,6 @@ def _encryption_for(client: Client, encrypt_to: object, deadline: Deadline) -> E
         recipients = Control(client).progress(deadline).settings.encrypt_to
     if not recipients:
         return None
-    require(client, Feature.FRAMED_BACKUPS, deadline.left_s())
     return Encryption(recipients, new_naming_key())
 
 
@@ -169,7 +166,7 @@ def _write_files(
 
     origin = client.island, donor.republic, donor.applied
     sign = partial(client.credentials.under(donor.republic).sign, KIND.name)
-    framing = framing_at(client.level, encryption)
+    framing = Framing(encryption)
     parts = donor.parts()
     first_part = next(parts, None)
     values: dict[Content, list[str]] = {}

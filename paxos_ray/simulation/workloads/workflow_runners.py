@@ -144,10 +144,6 @@ class SimulatedRunner:
         """Return an empty mapping, since no store is ever full."""
         return {}
 
-    def level(self) -> int:
-        """Return the island's feature level."""
-        return self._log.replica.level
-
     def warn(self, text: str) -> None:
         """Fail, since no simulated method should cause a warning."""
         raise AssertionError(f"no simulated method gives a reason to warn: {text}")

@@ -2,11 +2,11 @@
 
 import pytest
 
-from paxos_ray import context, testing, workflow
+from paxos_ray import context, workflow
 from paxos_ray.cli.ui.open_runs import _latest_rows, run_link
 from paxos_ray.durable.status import alarms_of, describe_latest_failure
 from paxos_ray.island.viewer import Viewer
-from paxos_ray.machines.actors.calls import Store, wire_name
+from paxos_ray.machines.actors.calls import Store
 
 pytestmark = pytest.mark.slow
 
@@ -40,16 +40,3 @@ def test_failures_are_ordered_by_when_they_happened(paxos_island):
     runs["c"].retry()
     paxos_island.advance(1_000)
     check_latest("c", "b")
-
-
-def test_an_older_island_lists_its_newest_failed_runs(monkeypatch):
-    monkeypatch.setattr("paxos_ray.testing.local.server.LEVEL", 19)
-    with testing.island() as island:
-        orders = island.actors("orders", Order)
-        for run in reversed([orders[key].place.start() for key in "ab"]):
-            run.signal("go")
-            island.advance(1_000)
-        store = island._server._replica._objects.standard("orders")
-        monkeypatch.delitem(store._queries, wire_name(Store.latest_failures))  # as in release 0.15
-        assert [run.key for run in Viewer(island).latest_failures("orders", 2)] == ["b", "a"]
-        assert "orders['b']" in describe_latest_failure("orders", orders._ask(Store.summary))

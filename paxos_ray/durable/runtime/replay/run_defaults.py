@@ -10,9 +10,8 @@ import pickle
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from paxos_ray.durable.runtime.interfaces import WorkflowClass, WorkflowRunner
+from paxos_ray.durable.runtime.interfaces import WorkflowClass
 from paxos_ray.durable.workflows.journal import Entry
-from paxos_ray.machines.level import Feature
 
 _NOT_RECORDED: Final = (
     "gets the Field itself for `{}`, because it started before that default could be recorded. To "
@@ -20,11 +19,8 @@ _NOT_RECORDED: Final = (
 )
 
 
-def record_defaults(runner: WorkflowRunner, method: str, start: Entry) -> Entry:
+def record_defaults(code: WorkflowClass, method: str, start: Entry) -> Entry:
     """Add omitted arguments' defaults to the `start` entry of a method with `FieldDefaults`."""
-    if runner.level() < Feature.FIELD_DEFAULTS:
-        return start
-    code = runner.code
     try:
         defaults = code.field_defaults[method].for_call(*code.arguments(start.payload))
         packed = code.pack_value(defaults)

@@ -12,7 +12,6 @@ import secrets
 from collections.abc import Collection
 from concurrent.futures import Future
 from functools import partial
-from math import inf
 from typing import Any, Final, NamedTuple, cast
 
 from paxos_ray import real_time
@@ -132,7 +131,6 @@ class Asking:
     ) -> bytes:
         """Send the request and wait for its reply."""
         compared = value if compare_by is None else text("compare_by", compare_by)
-        await self._require_level()
         packed = await self._pack(value)
         refusals: Collection[str] = ()
         if key is None and (step := calling_step()) is not None:
@@ -165,13 +163,6 @@ class Asking:
         reply = await taken_reply(dependency, self._waiter.call_until_answered, send_and_wait)
         dependency.end()
         return reply
-
-    async def _require_level(self) -> None:
-        if self._client.level < Feature.REPLIES and self._client.is_folder_client:
-            # Unlike the level check, a read waits for a worker that is down and reports the wait.
-            query = query_of(self._run.group, Store.deployment, ["class"])
-            await self._waiter.ask(query, self._send_limit_s() or inf)
-        await self._waiter.require(Feature.REPLIES, self._send_limit_s())
 
     async def _pack(self, value: Any) -> bytes:
         caller = ActorCaller.of(self._client, self._run.group)
