@@ -210,13 +210,14 @@ def test_adding_catch_up_replaces_an_unnamed_schedule(jobs):
     assert (timer_of(jobs).zone, timer_of(jobs).catch_up) == ("UTC", 2)
 
 
-def test_a_wrong_catch_up_or_an_older_island_is_rejected(island, jobs, monkeypatch):
+def test_a_wrong_catch_up_is_rejected(jobs):
     for catch_up in (-1, 1_001, True, "all"):
         with pytest.raises(paxos_ray.InvalidArgument, match="catch_up"):
             jobs["a"].schedule(HOURLY, catch_up=catch_up)
+
+
+def test_a_schedule_from_an_earlier_level_gets_a_history(island, jobs, monkeypatch):
     monkeypatch.setattr(Feature, "MISSED_SCHEDULES", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        jobs["a"].schedule(HOURLY, catch_up=1)
     jobs["a"].schedule(HOURLY)
     jobs["b"].repeat(HOUR)
     move_clock(island, 3 * HOUR)

@@ -44,7 +44,7 @@ def test_status_names_the_upgrade_that_old_citizens_need(
 ) -> None:
     """`tests/released/test_window.py` has a real old island."""
     find_citizen = island._client.link.citizen
-    introduction = Mock(level=level, identity=Mock(id="c0"))
+    introduction = Mock(level=level, keeps_level=False, identity=Mock(id="c0"))
     find_citizen.return_value.introduce.remote().wait.return_value = introduction
     island.status.return_value = replace(HEALTHY, health=reported)
     ran = program("status", "shop", "--json")

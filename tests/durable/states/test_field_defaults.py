@@ -6,7 +6,7 @@ import pytest
 from pydantic import Field
 
 import paxos_ray
-from paxos_ray.machines.level import LEVEL, Feature
+from paxos_ray.durable.runtime import activations
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -101,7 +101,8 @@ def test_an_earlier_run_replays_as_recorded_with_a_warning(
     paxos_island, order, monkeypatch, caplog
 ):
     with monkeypatch.context() as patch:
-        patch.setattr(Feature, "FIELD_DEFAULTS", LEVEL + 1)
+        # Hosts before 0.16 recorded no defaults.
+        patch.setattr(activations, "record_defaults", lambda _code, _method, start: start)
         run = order.ship.start(id=1)
         until(lambda: run.status().state == "waiting")
     paxos_island.kill_hosts()

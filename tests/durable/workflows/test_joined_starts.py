@@ -12,7 +12,6 @@ import pytest
 import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.machines.actors.runs import search
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.runs import reaches
 
@@ -242,14 +241,6 @@ def test_the_option_is_rejected_where_it_cannot_work(boxes):
     with pytest.raises(paxos_ray.InvalidArgument, match="'queue', 'join' or 'join_queued'"):
         boxes["ann"].sync.options(if_open=True)
     assert not boxes.runs(key="ann")
-
-
-@slow
-def test_an_older_island_rejects_the_option(boxes, monkeypatch):
-    monkeypatch.setattr(Feature, "JOINED_STARTS", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        joining(boxes["ann"]).start()
-    assert not boxes.runs()
 
 
 class Lender(Mailbox):

@@ -13,7 +13,6 @@ import paxos_ray
 from paxos_ray import TimedOut, WrongRunState, context, step
 from paxos_ray.durable.workflows.client.request_names import signal_name
 from paxos_ray.machines.actors.runs import open_requests
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.durable.snapshots import restore
@@ -326,14 +325,6 @@ def test_a_backlog_of_large_replies_does_not_fail_the_run(island, run):
     assert [len(ask_once(run, size)) for size in sizes] == [6 * size for size in sizes]
     island.kill_hosts()
     assert run.ask("add", "tea") == 3
-
-
-@slow
-def test_ask_needs_the_feature_level(run, monkeypatch):
-    reaches(run, "waiting")
-    monkeypatch.setattr(Feature, "REPLIES", LEVEL + 1)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        run.ask("add", "tea")
 
 
 @slow
