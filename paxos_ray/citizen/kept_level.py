@@ -8,6 +8,7 @@ A new citizen must know the kept level before its first introduction, so Ray's k
 the authoritative copy. A stored citizen also writes the level to its file, as part of its settings,
 and uses that copy if the cluster has none. An outdated copy has no effect on a citizen whose state
 has a higher level. A newcomer has no state yet, so `renew` clears the cluster's copy if outdated.
+`island.level_keeping` decides when a level is kept.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The part of `Island.renew` that replaces the citizens, and ways to stop it or keep the level.
+"""The part of `Island.renew` that replaces the citizens, and a way to stop it.
 
 The coordinator does the replacing, so it continues if the caller exits. During an upgrade, that
 coordinator still runs the earlier release. This module therefore uses only calls that such a
@@ -13,7 +13,6 @@ from dataclasses import replace
 
 import ray
 
-from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.core.government import Government
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, Control, with_grace
 from paxos_ray.island.events import tell_coordinator
@@ -21,52 +20,14 @@ from paxos_ray.island.progress import left_to_renew
 from paxos_ray.island.relay_renewal import restart_coordinator
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
-from paxos_ray.transport.older_releases import citizens_of
 from paxos_ray.transport.ray_calls import actors_of, call_ray
-from paxos_ray.transport.ray_internals import store_kept_level, stored_kept_level
-from paxos_ray.wire.errors import NotAdmitted, Superseded, TimedOut, UpgradeNeeded, old_package_text
+from paxos_ray.wire.errors import Superseded, TimedOut, UpgradeNeeded, old_package_text
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.legacy_texts import outdated_newcomers
 from paxos_ray.wire.reports import Progress
-from paxos_ray.wire.requests import KeepLevel
 from paxos_ray.wire.settings import CITIZEN, TargetSize
 
 _STOP_TIMEOUT_S = 60.0  # for stopping a renewal that has failed
-
-
-def keep_current_level(control: Control, deadline: Deadline) -> None:
-    """Keep the island at its feature level until `Island.raise_level`. See `citizen.kept_level`.
-
-    Raises `Superseded` if the level rises first, as it can at the end of an earlier renewal.
-    """
-    client, progress = control.client, control.progress(deadline)
-    level = _read_level(control, deadline)
-    call_ray(store_kept_level, progress.republic, level)
-    calls = [citizen.request(KeepLevel(level=level)) for citizen in citizens_of(client.link)]
-    responded_by = Deadline(deadline.left_s(at_most=ATTEMPT_TIMEOUT_S))
-    for call in calls:
-        # Citizens on an earlier release reject the request, but they offer no higher level.
-        with suppress(UpgradeNeeded, CallFailed, NotAdmitted):
-            call.get(responded_by.left_s(at_least=0.01))
-    _reissue_target(control, progress.target, deadline)
-    if (risen := _read_level(control, deadline)) > level:
-        raise Superseded(
-            f"the feature level of island {client.island!r} rose to {risen} before it could be kept"
-        )
-    text = f"Feature level {level} stays in use until you raise it."
-    tell_coordinator(control, event_now("renewal", "info", text))
-
-
-def forget_outdated_level(control: Control, deadline: Deadline) -> None:
-    """Stop keeping a level that the island has passed, as it can under an earlier release.
-
-    New citizens would offer that level until they have the state, and a coordinator before 0.17
-    would reject them as too old.
-    """
-    republic = control.progress(deadline).republic
-    kept = call_ray(stored_kept_level, republic)
-    if kept and kept < _read_level(control, deadline):
-        call_ray(store_kept_level, republic, 0)
 
 
 def replace_citizens(
@@ -119,7 +80,7 @@ def stop_replacing(
     arriving = [id for id in progress.living if id not in (*voters, *constituents)]
     newest_first = (*arriving, *reversed(constituents), *reversed(voters))
     leaving = tuple(id for id in newest_first if id not in remaining)[:1]
-    target = _reissue_target(control, progress.target, deadline, leaving)
+    target = reissue_target(control, progress.target, deadline, leaving)
     # A restart is the only way to make every release forget a renewal.
     restart_coordinator(control, deadline, meanwhile)
     task = f"stopping the renewal of island {control.client.island!r}"
@@ -157,11 +118,11 @@ def _check_newcomers(
         if id not in earlier:
             with suppress(TimedOut, Superseded):  # the cause matters more
                 stop_replacing(control, _STOP_TIMEOUT_S, Deadline(_STOP_TIMEOUT_S), kill_newcomers)
-            why = old_package_text(island, node, _read_level(control, deadline))
+            why = old_package_text(island, node, read_level(control, deadline))
             raise UpgradeNeeded(f"the renewal was abandoned, because {why}")
 
 
-def _reissue_target(
+def reissue_target(
     control: Control, target: TargetSize, deadline: Deadline, leaving: tuple[str, ...] = ()
 ) -> TargetSize:
     """Set the same target under a new version.
@@ -174,7 +135,7 @@ def _reissue_target(
     return control.set_target("want", target, deadline, target.citizens, leaving)
 
 
-def _read_level(control: Control, deadline: Deadline) -> int:
+def read_level(control: Control, deadline: Deadline) -> int:
     """Return the current feature level, which every response from the leader includes."""
     limit_s = deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)
     control.client.read((REGISTRY, "actors", ())).result(limit_s)

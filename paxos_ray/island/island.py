@@ -318,8 +318,8 @@ class Island(IslandActors):
         singletons keep running unchanged.
 
         If this call is interrupted, the island continues replacing its citizens until you call
-        `stop_renewal`. If the new processes run different releases, it logs a warning that names
-        their nodes.
+        `stop_renewal`, but it keeps its feature level. If the new processes run different releases,
+        the call logs a warning that names their nodes.
 
         Args:
             timeout_s: Maximum time to wait, in seconds. Extended while a state copy makes progress
@@ -334,8 +334,8 @@ class Island(IslandActors):
 
         Raises:
             TimedOut: The renewal did not finish in time. The island continues replacing its
-                citizens until `stop_renewal` is called. Calling `renew` again replaces every
-                citizen that exists at that point.
+                citizens until `stop_renewal` is called, and the level rises unless it is kept.
+                Calling `renew` again replaces every citizen that exists at that point.
             UpgradeNeeded: A citizen is not running this release or one of the two before it.
                 Nothing is changed, and the message lists other ways to upgrade. Also raised if a
                 node's release is too old for the island's feature level, which ends the renewal.
@@ -345,13 +345,29 @@ class Island(IslandActors):
             Superseded: The renewal was stopped, or another target size was set in the meantime.
             IslandShutDown: The island has been shut down.
             InvalidArgument: An argument is invalid.
+
+        #### Interrupts
+
+        After `KeyboardInterrupt` or `SystemExit`, the call tries for up to five seconds to keep the
+        feature level, so that you can still roll back. It ignores any further Ctrl-C meanwhile. It
+        then raises the original exception, with a note that says whether it succeeded. If there is
+        no higher level to rise to, it keeps nothing and adds no such note.
+
+        The level is kept until the next `renew` without `keep_level` completes, or until
+        `raise_level`. Only `raise_level` ends it if you pass `keep_level` before or afterward, or
+        if you launch the stored island on another cluster.
         """
-        from paxos_ray.island.renewal import renew_island, report_outcome
+        from paxos_ray.island.level_keeping import LevelKeeper
+        from paxos_ray.island.renewal import renew_island, report_outcome, warn_of_kept_level
 
         timeout_s, keep_level = seconds_of(timeout_s), flag("keep_level", keep_level)
-        government = self.government(timeout_s)
-        renewed = renew_island(self._control, government, timeout_s, progress, keep_level)
-        report_outcome(self._control, self.status())
+        with LevelKeeper(self._control, is_permanent=keep_level) as keeper:
+            government = self.government(timeout_s)
+            renewed = renew_island(self._control, government, timeout_s, progress, keeper)
+        status = self.status()
+        report_outcome(self._control, status)
+        if not keep_level:
+            warn_of_kept_level(status)
         return renewed
 
     def stop_renewal(self, *, timeout_s: Duration = 120.0) -> bool:
@@ -360,7 +376,8 @@ class Island(IslandActors):
         Citizens that were already replaced stay, and a replacement that is still joining leaves
         again. The coordinator is restarted, so clients notice a short pause. A `renew` call that is
         still waiting raises `Superseded`. Call `renew` again to finish the upgrade or, after
-        reinstalling the earlier release, to roll it back.
+        reinstalling the earlier release, to roll it back. Stopping does not change whether the
+        feature level is kept.
 
         Args:
             timeout_s: Maximum time to wait for the island to return to its size, in seconds.
@@ -381,10 +398,11 @@ class Island(IslandActors):
         return stop_replacing(self._control, timeout_s, Deadline(timeout_s))
 
     def raise_level(self, *, timeout_s: Duration = 30.0) -> int:
-        """Commit to an upgrade made with `renew(keep_level=True)` by raising the feature level.
+        """Commit to an upgrade by raising a feature level that `renew` has kept.
 
-        This enables the new release's features. It cannot be undone: afterward, the only way back
-        to the earlier release is to restore a backup. Calling it again changes nothing.
+        The level is kept by `renew(keep_level=True)` or by an interrupted `renew`. Raising it
+        enables the new release's features. It cannot be undone: afterward, the only way back to the
+        earlier release is to restore a backup. Calling it again changes nothing.
 
         Args:
             timeout_s: Maximum time to wait, in seconds. Defaults to 30.

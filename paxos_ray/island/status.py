@@ -267,7 +267,8 @@ class IslandStatus:
         full: Whether growth is currently being rejected.
         label_selector: The nodes that the island may run on. Empty means all nodes.
         level: The island's feature level, or None if no citizen has responded.
-        keeps_level: Whether the island stays at `level` until `Island.raise_level` is called.
+        keeps_level: Whether the island stays at `level` until `Island.raise_level` is called. If an
+            interrupted `Island.renew` kept the level, the next completed one also raises it.
 
     #### Health
 

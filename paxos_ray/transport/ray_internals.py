@@ -190,12 +190,23 @@ def function_runner(handle: Any) -> Callable[..., Any] | None:
 _KEEP_LEVEL = "keep a feature level"
 
 
-def store_kept_level(republic: str, level: int, *, overwrite: bool = True) -> None:
+class KeptLevel(NamedTuple):
+    """The feature level that an island stays at, or 0. See `island.level_keeping`."""
+
+    level: int
+    is_temporary: bool = False
+
+
+def store_kept_level(republic: str, kept: KeptLevel, *, overwrite: bool = True) -> None:
     """Store an island's `kept_level` in Ray's key-value store, where new citizens look it up.
 
     Their arguments cannot carry it, because a coordinator on an earlier release would drop it.
+
+    A leading zero marks a temporary level. Release 0.17 reads the same number, and drops the mark
+    whenever it stores a level. A separate key would outlive that, and mislabel a permanent level.
     """
-    _store_value(_kept_level_key(republic), str(level).encode(), overwrite)
+    value = f"0{kept.level}" if kept.is_temporary else str(kept.level)
+    _store_value(_kept_level_key(republic), value.encode(), overwrite)
 
 
 @uses_private_ray(_KEEP_LEVEL)
@@ -206,12 +217,15 @@ def _store_value(key: bytes, value: bytes, overwrite: bool) -> None:
 
 
 @uses_private_ray(_KEEP_LEVEL, _skip)
-def stored_kept_level(republic: str) -> int | None:
+def stored_kept_level(republic: str) -> KeptLevel | None:
     """Return the level from `store_kept_level`, or None if this cluster has none."""
     from ray.experimental.internal_kv import _internal_kv_get
 
     stored = cast("bytes | None", _internal_kv_get(_kept_level_key(republic)))
-    return None if stored is None else int(stored)
+    if stored is None:
+        return None
+    level = int(stored)
+    return KeptLevel(level, is_temporary=level > 0 and stored.startswith(b"0"))
 
 
 def _kept_level_key(republic: str) -> bytes:

@@ -12,10 +12,14 @@ import pytest
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_list
 
 from paxos_ray import FewCitizens, NotEnoughCitizens, Superseded, __version__, launch
-from paxos_ray.island.citizen_renewal import keep_current_level
+from paxos_ray.island.level_keeping import keep_current_level
 from paxos_ray.machines import FIRST, LEVEL
 from paxos_ray.retry import Deadline
-from paxos_ray.transport.ray_internals import _kept_level_key, stored_kept_level
+from paxos_ray.transport.ray_internals import (
+    KeptLevel,
+    _kept_level_key,
+    stored_kept_level,
+)
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -73,7 +77,7 @@ def test_a_stored_island_keeps_its_level_on_a_cluster_that_has_no_record_of_it(
     _internal_kv_del(_kept_level_key(republic))
     island = launch(name, 1, storage=tmp_path, progress=False)
     assert island.status().keeps_level
-    assert stored_kept_level(republic) == LEVEL, "new citizens look it up there"
+    assert stored_kept_level(republic) == KeptLevel(LEVEL), "new citizens look it up there"
 
 
 def classes_of_citizens() -> int:

@@ -5,7 +5,11 @@ from pathlib import Path
 import pytest
 
 from paxos_ray.storage.file import decode_options
-from paxos_ray.transport.ray_internals import stored_kept_level
+from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level, stored_kept_level
+from tests.released.installed import unpacked
+from tests.support.forked_program import run_program
+
+TEMPORARY = Path(__file__).with_name("kept-level-2") / "value"
 
 
 def test_the_level_in_a_citizen_file_is_read() -> None:
@@ -18,4 +22,28 @@ def test_the_level_in_a_citizen_file_is_read() -> None:
 def test_the_level_in_ray_is_read_even_after_a_recovery(monkeypatch: pytest.MonkeyPatch) -> None:
     stored = {b"paxos_ray:kept-level-1:rome": b"20"}
     monkeypatch.setattr("ray.experimental.internal_kv._internal_kv_get", stored.get)
-    assert [stored_kept_level(id) for id in ("rome", "rome+1-x", "troy")] == [20, 20, None]
+    found = [stored_kept_level(id) for id in ("rome", "rome+1-x", "troy")]
+    assert found == [KeptLevel(20), KeptLevel(20), None]
+
+
+def test_a_temporary_level_keeps_its_format(monkeypatch: pytest.MonkeyPatch) -> None:
+    stored: dict[bytes, bytes] = {}
+    kv = "ray.experimental.internal_kv"
+    monkeypatch.setattr(f"{kv}._internal_kv_get", stored.get)
+    monkeypatch.setattr(f"{kv}._internal_kv_put", lambda key, value, _: stored.update({key: value}))
+    kept = KeptLevel(21, is_temporary=True)
+    store_kept_level("rome", kept)
+    assert stored == {b"paxos_ray:kept-level-1:rome": TEMPORARY.read_bytes()}
+    assert stored_kept_level("rome") == kept
+
+
+@pytest.mark.slow
+def test_release_0_17_reads_a_temporary_level() -> None:
+    program = f"""
+import ray.experimental.internal_kv as kv
+from paxos_ray.transport.ray_internals import stored_kept_level
+kv._internal_kv_get = lambda key: {TEMPORARY.read_bytes()!r}
+print(stored_kept_level("rome"))
+"""
+    ran = run_program(program, package=unpacked("0.17.0"))
+    assert ran.stdout == b"21\n", ran.stderr.decode()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from tests.released.installed import (
     CITIZENS,
     NEWEST,
     RENEW,
+    SERVED,
     Failed,
     Packages,
     Program,
@@ -211,22 +213,61 @@ def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(tmp_pat
         assert len(new.ask("list(island.scale(4, timeout_s=LIMIT_S).citizens)")) == 4
 
 
-def test_an_interrupted_upgrade_is_stopped_and_can_still_keep_its_level(tmp_path: Path) -> None:
+def interrupt_renewal(client: Program) -> str:
+    """Send SIGINT to a plain `renew` once a new citizen has joined, and return its stderr."""
+    before = {*client.ask(CITIZENS)}
+    pid = client.ask(START_COMMAND.format("renew shop"))
+    until(lambda: {*client.ask(CITIZENS)} - before)
+    client.ask(f"os.kill({pid}, {signal.SIGINT})")
+    code, _, err = finish_command(client)
+    assert code == 130, err
+    return err
+
+
+@pytest.mark.parametrize("version", SERVED)
+def test_an_interrupted_upgrade_keeps_its_level_until_a_renewal_completes(
+    tmp_path: Path, version: str
+) -> None:
+    packages = Packages(tmp_path, version)
+    with old_and_new(packages) as (old, new):
+        launch_and_install(packages, old, new)
+        level, before = new.ask(LEVEL_IN_USE), {*new.ask(CITIZENS)}
+        err = interrupt_renewal(new)
+        until(lambda: before.isdisjoint(new.ask(CITIZENS)) and new.ask("island.status().shaped"))
+        assert releases_of_citizens(new) == {NEW} and release_of(new, "coordinator") == version
+        assert min(old.ask(OFFERED_LEVELS)) == level
+        assert new.ask(LEVEL_IN_USE) == level
+        assert f"Feature level {level} is kept until a renewal completes" in err
+        assert "kept by an interrupted renewal" in run_command(new, "status shop")[1]
+
+        # The earlier release rolls the island back, but the level is still kept afterward.
+        packages.remove_beside()
+        old.ask(RENEW)
+        assert releases_of_citizens(old) == {version}
+
+        packages.install_beside()
+        code, out, _ = run_command(new, "renew shop")
+        assert code == 0 and f"feature level {LEVEL}" in out and "kept until `" not in out
+        assert new.ask(STATUS_LEVEL) == [LEVEL, False]
+
+
+def test_an_interrupted_upgrade_is_stopped_and_can_keep_its_level_for_good(tmp_path: Path) -> None:
     packages = Packages(tmp_path, OLD)
     with old_and_new(packages) as (old, new):
         launch_and_install(packages, old, new)
         before = {*new.ask(CITIZENS)}
-        pid = new.ask(START_COMMAND.format("renew shop"))
-        until(lambda: {*new.ask(CITIZENS)} - before)
-        new.ask(f"os.kill({pid}, 2)")
-        code, _, err = finish_command(new)
-        assert code == 130 and "continues to replace" in err and "renew shop --stop" in err
+        err = interrupt_renewal(new)
+        assert "continues to replace" in err and "renew shop --stop" in err
         assert new.ask("island.stop_renewal()")
         remaining = before & {*new.ask(CITIZENS)}
         assert remaining and len(new.ask(CITIZENS)) == 3
         assert not new.ask("island.stop_renewal()")
-        assert new.ask(STATUS_LEVEL) == [OLD_LEVEL, False]
-        new.ask("str(island.renew(keep_level=True, timeout_s=LIMIT_S))")
+        assert new.ask(STATUS_LEVEL) == [OLD_LEVEL, True]
+
+        # The earlier release knows only one way to keep a level, and its request must win.
+        old.ask("str(island.renew(keep_level=True, timeout_s=LIMIT_S))")
+        code, _, err = run_command(new, "renew shop")
+        assert code == 0 and "paxos-ray raise-level shop" in err
         assert_kept(old, new)
 
 

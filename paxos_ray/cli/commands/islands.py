@@ -29,10 +29,11 @@ from paxos_ray.cli.options import (
     storage_directory,
 )
 from paxos_ray.cli.output import advice
-from paxos_ray.cli.output.render import print_json, print_line, say
+from paxos_ray.cli.output.render import print_json, print_line, print_prose, say
 from paxos_ray.cli.output.status_table import show_status, status_json
 from paxos_ray.cli.prompts import can_ask, confirm
 from paxos_ray.cli.signals import wait_interruptibly
+from paxos_ray.wire.addresses import is_gateway
 
 if TYPE_CHECKING:
     from paxos_ray import IslandStatus
@@ -212,14 +213,15 @@ def renew(
     The replacements run the version of paxos_ray that is currently installed on their nodes, so use
     this command to upgrade an island after installing a new release. --timeout is extended while
     hosts wait for their running turns. After Ctrl-C or a timeout, the island continues to replace
-    its citizens until you use --stop.
+    its citizens until you use --stop. Ctrl-C also keeps the feature level until a renewal
+    completes, so that you can still roll back.
     """
     if stop and keep_level:
         raise CommandError("--stop cannot be combined with --keep-level", Exit.USAGE)
     folders.require_cluster(address, "renew", name)
     with cluster.running(address):
         island = secret.attach(name)
-        with advice.if_unfinished(lambda: advice.renewing(island, address, keep_level)):
+        with advice.if_renewal_unfinished(island, address, keep_level):
             if not stop:  # show progress even in a CI log
                 island.renew(timeout_s=timeout, progress=True, keep_level=keep_level)
             elif island.stop_renewal(timeout_s=timeout):
@@ -235,8 +237,9 @@ def raise_level(
 ) -> None:
     """Commit to an upgrade that was made with renew --keep-level.
 
-    Raises the island's feature level, which enables the new release's features. This cannot be
-    undone: afterward, the only way back to the earlier release is to restore a backup.
+    Raises the island's feature level, which enables the new release's features. This also works
+    after an interrupted renewal. It cannot be undone: afterward, the only way back to the earlier
+    release is to restore a backup.
     """
     with cluster.running(address):
         island = secret.attach(name)
@@ -296,7 +299,11 @@ def status(
             found = island.status(digests=digests, timeout_s=timeout)
         if not folders.is_folder(address):
             found = _with_needed_upgrade(island, found)
+        is_on_ray = not (folders.is_folder(address) or is_gateway(address))
+        remark = advice.kept_level(found, address) if found.keeps_level and is_on_ray else ""
     _show(found, as_json)
+    if remark and not as_json:
+        print_prose(remark)
 
 
 def _with_needed_upgrade(island: paxos_ray.Island, current: IslandStatus) -> IslandStatus:

@@ -62,8 +62,36 @@ def scaling(island: paxos_ray.Island, citizens: int, address: str | None) -> str
     return f"The island continues to scale: {status_command} shows its progress, {stop} stops it."
 
 
-def renewing(island: paxos_ray.Island, address: str | None, keeps_level: bool) -> str:
-    """Return advice for a renewal that this command has stopped waiting for."""
+@contextmanager
+def if_renewal_unfinished(
+    island: paxos_ray.Island, address: str | None, keeps_level: bool
+) -> Iterator[None]:
+    """Act like `if_unfinished` for a renewal, and also say what happens to the feature level."""
+    keep = quoted_command("renew", island.name, "--keep-level", address=address)
+    rollback = (
+        "Unless the feature level is kept, an upgrade cannot be rolled back once the last is "
+        f"replaced: {keep} keeps it."
+    )
+    try:
+        with on_timeout(lambda: _renewing(island, address, "" if keeps_level else rollback)):
+            yield
+    except (KeyboardInterrupt, SystemExit) as interrupt:
+        from paxos_ray.island.level_keeping import outcome_of  # it imports Ray
+
+        lines = ["paxos-ray: interrupted."]
+        if (outcome := outcome_of(interrupt)) is not None:
+            raise_level = quoted_command("raise-level", island.name, address=address)
+            lines.append(outcome.describe(keep, raise_level))
+        say(" ".join(lines), style="yellow")  # first, because the rest waits for the island
+        say(_renewing(island, address), style="yellow")
+        raise
+
+
+def _renewing(island: paxos_ray.Island, address: str | None, warning: str = "") -> str:
+    """Return advice for a renewal that this command has stopped waiting for.
+
+    The `warning` is added if citizens are still being replaced.
+    """
     from paxos_ray.island.viewer import Viewer  # slow to import
 
     status_command = quoted_command("status", island.name, address=address)
@@ -79,11 +107,22 @@ def renewing(island: paxos_ray.Island, address: str | None, keeps_level: bool) -
             f"{status_command} shows the feature level and any different releases, and {again} "
             "starts over."
         )
-    deadline = " Without --keep-level, an upgrade cannot be rolled back once the last is replaced."
     return (
         "The island continues to replace its citizens, one at a time, and serves its clients "
-        f"meanwhile: {status_command} shows its progress, and {stop} stops it."
-        + ("" if keeps_level else deadline)
+        f"meanwhile: {status_command} shows its progress, and {stop} stops it. {warning}"
+    ).rstrip()
+
+
+def kept_level(status: paxos_ray.IslandStatus, address: str | None) -> str:
+    """Return a remark on a level that is kept only temporarily, or "". Needs a Ray connection."""
+    from paxos_ray.island.level_keeping import is_kept_temporarily  # it imports Ray
+
+    if not is_kept_temporarily(status.republic):
+        return ""
+    renew = quoted_command("renew", status.name, address=address)
+    return (
+        f"Feature level {status.level} was kept by an interrupted renewal, so it can also rise "
+        f"when {renew} completes. Add --keep-level to prevent that."
     )
 
 

@@ -16,7 +16,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.core.government import Government
 from paxos_ray.machines import FIRST, LEVEL, encode_raise
 from paxos_ray.machines.level import OLDEST_SERVED
-from paxos_ray.transport.ray_internals import store_kept_level
+from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import UpgradeNeeded, older_citizens_error
@@ -77,7 +77,7 @@ async def stop_keeping_level(router: Router, membership: Membership) -> int | No
             "install the newer package on every node, and run `paxos-ray renew`"
         )
     if keeping := [m for m, each in zip(members, introductions, strict=True) if each.keeps_level]:
-        await asyncio.to_thread(store_kept_level, router.republic, 0)
+        await asyncio.to_thread(store_kept_level, router.republic, KeptLevel(0))
         for member in keeping:
             await router.citizens.attempt(member, member.citizen.request(KeepLevel(level=0)))
         return None  # the next call's introductions show the result
