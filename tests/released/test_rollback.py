@@ -1,4 +1,4 @@
-"""An operator can watch, stop, postpone and roll back an upgrade from the previous release."""
+"""An operator can watch, stop, postpone and roll back an upgrade from an earlier release."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.machines import LEVEL
+from paxos_ray.machines.level import OLDEST_SERVED
 from tests.released.installed import (
     CITIZENS,
     NEWEST,
@@ -33,6 +34,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.ray]
 HERE = Path(__file__).parent
 OLD, NEW = NEWEST, paxos_ray.__version__
 OLD_LEVEL = LEVEL - 1
+LEVEL_OF = dict(zip(SERVED, (OLDEST_SERVED, OLD_LEVEL), strict=True))
 ATTACH = "str(island := paxos_ray.attach('shop'))"
 LEVEL_IN_USE = "[island.counter('sold').value(), island._client.level][1]"
 STATUS_LEVEL = "[(status := island.status()).level, status.keeps_level]"
@@ -83,10 +85,10 @@ def restart_coordinator(client: Program, release: str) -> None:
     assert release_of(client, "coordinator") == release
 
 
-def assert_kept(old: Program, new: Program) -> None:
-    assert old.ask(OFFERED_LEVELS) == [OLD_LEVEL] * 3
-    assert new.ask(LEVEL_IN_USE) == OLD_LEVEL
-    assert new.ask(STATUS_LEVEL) == [OLD_LEVEL, True]
+def assert_kept(old: Program, new: Program, level: int = OLD_LEVEL) -> None:
+    assert old.ask(OFFERED_LEVELS) == [level] * 3
+    assert new.ask(LEVEL_IN_USE) == level
+    assert new.ask(STATUS_LEVEL) == [level, True]
 
 
 def histories(client: Program) -> Any:
@@ -96,10 +98,12 @@ def histories(client: Program) -> Any:
     return client.ask(f"[accounts[key].history() for key in range({ACCOUNTS})]")
 
 
+@pytest.mark.parametrize("version", SERVED)
 def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
-    tmp_path: Path,
+    tmp_path: Path, version: str
 ) -> None:
-    packages = Packages(tmp_path, OLD)
+    packages = Packages(tmp_path, version)
+    level = LEVEL_OF[version]
     places = {name: str(tmp_path / name) for name in ("storage", "archive")}
     backup = str(tmp_path / "shop.backup")
     with old_and_new(packages) as (old, new):
@@ -113,25 +117,26 @@ def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
 
         packages.install_beside()
         code, out, _ = run_command(new, "renew shop --keep-level")
-        assert code == 0 and f"feature level {OLD_LEVEL}, kept until" in out
+        assert code == 0 and f"feature level {level}, kept until" in out
         releases = "[host.release for host in island.status().actors[0].hosts]"
         until(lambda: new.ask(releases) == [NEW])
         assert releases_of_citizens(new) == {NEW}
-        assert_kept(old, new)
+        assert_kept(old, new, level)
         restart_coordinator(new, NEW)
-        assert_kept(old, new)
+        assert_kept(old, new, level)
         new.ask("fill_albums(island)")
 
         # A coordinator on the old release replaces every citizen that was told about the level.
         packages.remove_beside()
-        restart_coordinator(new, OLD)
+        restart_coordinator(new, version)
         packages.install_beside()
-        assert_kept(old, new)
-        until(lambda: new.ask("island.status().coordinator.release") == OLD)
-        with pytest.raises(Failed, match="lacks the request RaiseLevel"):
-            new.ask("island.raise_level()")
+        assert_kept(old, new, level)
+        until(lambda: new.ask("island.status().coordinator.release") == version)
+        if version == "0.16.0":
+            with pytest.raises(Failed, match="lacks the request RaiseLevel"):
+                new.ask("island.raise_level()")
         old.ask(RENEW)
-        assert_kept(old, new)
+        assert_kept(old, new, level)
 
         rounds = len(old.ask("paying.stop()"))
         counted = [value for client in (old, new) for value in client.ask("counting.stop()")]
@@ -152,7 +157,7 @@ def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
             launch(launcher, **places)
             other.ask(ATTACH)
             assert releases_of_citizens(new) == {NEW}
-            assert_kept(old, new)
+            assert_kept(old, new, level)
             launcher.ask("island.shutdown()")
 
         packages.remove_beside()
@@ -161,7 +166,7 @@ def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
             check_contents(old)
             old.ask("island.shutdown()")
         launch(old, **places)
-        assert releases_of_citizens(old) == {OLD}
+        assert releases_of_citizens(old) == {version}
         check_contents(old)
         assert_replicas_agree(old)
 
@@ -188,8 +193,11 @@ def test_a_running_island_is_rolled_back_until_its_level_is_raised(tmp_path: Pat
         assert sorted(counted) == list(range(1, new.ask("island.counter('sold').value()") + 1))
 
 
-def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, OLD)
+@pytest.mark.parametrize("version", SERVED)
+def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(
+    tmp_path: Path, version: str
+) -> None:
+    packages = Packages(tmp_path, version)
     packages.install_beside()
     with old_and_new(packages) as (old, new):
         launch(old)
@@ -202,7 +210,7 @@ def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(tmp_pat
         status = json.loads(run_command(new, "status shop --json")[1])
         assert status["health"] == "degraded" and "is too old" in status["health_reason"]
 
-        restart_coordinator(new, OLD)
+        restart_coordinator(new, version)
         with pytest.raises(Failed, match="restore a backup from before the upgrade") as failed:
             new.ask(RENEW)
         assert failed.value.types[0] == "UpgradeNeeded"
@@ -231,7 +239,7 @@ def test_an_interrupted_upgrade_keeps_its_level_until_a_renewal_completes(
     packages = Packages(tmp_path, version)
     with old_and_new(packages) as (old, new):
         launch_and_install(packages, old, new)
-        level, before = new.ask(LEVEL_IN_USE), {*new.ask(CITIZENS)}
+        level, before = LEVEL_OF[version], {*new.ask(CITIZENS)}
         err = interrupt_renewal(new)
         until(lambda: before.isdisjoint(new.ask(CITIZENS)) and new.ask("island.status().shaped"))
         assert releases_of_citizens(new) == {NEW} and release_of(new, "coordinator") == version
