@@ -29,6 +29,8 @@ PUBLIC |= {"paxos_ray.own_release"}
 PUBLIC |= {"paxos_ray.island.viewer", "paxos_ray.island.samples"}
 # The status words different releases as a renewal does.
 PUBLIC |= {"paxos_ray.island.releases"}
+# The commands word a kept feature level with their own options.
+PUBLIC |= {"paxos_ray.island.level_keeping"}
 # Only the live page records its actions as events.
 PUBLIC |= {"paxos_ray.island.page_events"}
 # Only commands change many runs at once, after a question.
