@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -46,10 +46,18 @@ class ActingCoordinator:
     """Acts for a lost coordinator, through the deputy's `relay`, until `close` is called.
 
     `name` is the deputy's actor name. `suspects` are the hosts that have just ignored a probe.
+    `appoint` starts the other deputy.
     """
 
-    def __init__(self, relay: Relay, name: str, suspects: Mapping[str, RayAddress]) -> None:
+    def __init__(
+        self,
+        relay: Relay,
+        name: str,
+        suspects: Mapping[str, RayAddress],
+        appoint: Callable[..., Any],
+    ) -> None:
         self._relay = relay
+        self._deputies = Deputies(relay.router, relay.membership, appoint)
         self._router = router = relay.router
         self._hosts = HostSupervisor(router, relay.membership, suspects)
         self._values = LargeValueRepair(router)
@@ -127,7 +135,7 @@ class ActingCoordinator:
                 answer = unseal(await router.ask(messages.READ, seal([])))
                 router.level = max(router.level, answer.level)
             await asyncio.sleep(STANDBY_DELAY_S)
-        await Deputies(router, self._relay.membership).keep(name)
+        await self._deputies.keep(name)
 
     async def _progress(self, news: int = -1, limit_s: float = 0.0) -> Progress:
         news = await self._router.changed.wait(news, limit_s)

@@ -13,13 +13,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
+from typing import Any
 
 import ray
 from ray.exceptions import ActorDiedError, RayError
 
-from paxos_ray.coordinator import deputy as deputy_actor
 from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.distance import PlacedDeputy
@@ -55,15 +55,19 @@ _RAY_ERRORS = (RayError, KeyError, ValueError, OSError, RuntimeError)
 
 
 class Deputies:
-    """Looks after the deputies on behalf of the relay with this `router`."""
+    """Looks after the deputies on behalf of the relay with this `router`.
 
-    def __init__(self, router: Router, membership: Membership) -> None:
+    `start` is `deputy.appoint`, which would be a circular import.
+    """
+
+    def __init__(self, router: Router, membership: Membership, start: Callable[..., Any]) -> None:
         self.known: dict[str, PlacedDeputy] = {}
         """Each deputy as of its latest response, by name."""
         self.ready: dict[str, PlacedDeputy] = {}
         """The deputies that are responding and well placed."""
         self._router = router
         self._membership = membership
+        self._start = start
         self._nodes = membership.nodes
         self._needs = Needs(router.settings.num_cpus, router.settings.label_selector)
         self._homes: dict[str, str] = {}  # each deputy's node, even while it is starting
@@ -108,7 +112,7 @@ class Deputies:
             arguments = router.island, router.republic, router.settings, node, router.credentials
             try:
                 await asyncio.to_thread(exit_if_deposed, router.island)
-                actor = await asyncio.to_thread(deputy_actor.appoint, *arguments, name)
+                actor = await asyncio.to_thread(self._start, *arguments, name)
                 self._homes[name] = (await actor_record(actor)).node or node or ""
                 return Peer(actor, router.credentials)
             except _RAY_ERRORS as error:

@@ -61,6 +61,7 @@ class Standby:
         citizens: Returns the actors of the citizens that the deputy knows, by ID.
         relay: Returns the deputy's relay, or None while the deputy is idle.
         wake: Returns the deputy's relay, starting it if needed.
+        appoint: Starts another deputy.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class Standby:
         citizens: Callable[[], Mapping[str, Any]],
         relay: Callable[[], Relay | None],
         wake: Callable[[], Relay],
+        appoint: Callable[..., Any],
     ) -> None:
         self._island = island
         self._name = name
@@ -78,6 +80,7 @@ class Standby:
         self._citizens = citizens
         self._relay = relay
         self._wake = wake
+        self._appoint = appoint
         self._watch = CoordinatorWatch(island, credentials, self._ask_voters, self._on_briefing)
         self._watch.must_notice_end = lambda: name != DEPUTY and relay() is not None
         self._acting: ActingCoordinator | None = None
@@ -134,7 +137,9 @@ class Standby:
                     suspects = {}  # they are the other deputy's job, and soon outdated
                 elif self._acting is None:
                     self.is_active = True
-                    self._acting = module.ActingCoordinator(self._wake(), self._name, suspects)
+                    self._acting = module.ActingCoordinator(
+                        self._wake(), self._name, suspects, self._appoint
+                    )
                 await asyncio.sleep(interval_s)
         finally:
             self._stop_acting()

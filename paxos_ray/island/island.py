@@ -312,7 +312,7 @@ class Island(IslandActors):
         """Perform a rolling upgrade to the paxos_ray version now installed on the nodes.
 
         Citizens are replaced one at a time, leader last, and each leaves only after a new citizen
-        has caught up. Next, the coordinator and its deputy are restarted. Clients notice only two
+        has caught up. Next, the coordinator and its deputies are restarted. Clients notice only two
         short pauses, one for the leader and one for the coordinator. Finally, durable actor hosts
         are replaced as in a deployment, which waits for their running turns. Detached steps and
         singletons keep running unchanged.

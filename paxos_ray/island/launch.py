@@ -106,8 +106,8 @@ def launch(
             times as fast as Ray calls. They fall back to Ray where there is no connection. Defaults
             to True.
         ports: The first and last port that direct connections may use, for firewalls. Each citizen,
-            each host, the coordinator and its deputy need one port on their node. By default, uses
-            any free port.
+            each host, the coordinator and each deputy need one port on their node. By default,
+            uses any free port.
         storage: A directory on the nodes' local disks in which to persist the island, so that it
             outlives its processes and the cluster. If an island with this name is stored there, it
             resumes. By default, the state is kept only in memory.
@@ -206,7 +206,7 @@ def launch(
 
     #### Placement
 
-    `label_selector` applies to the citizens, the coordinator, its deputy, and hosts whose
+    `label_selector` applies to the citizens, the coordinator, its deputies, and hosts whose
     `ray_options` request no resources. It never applies to Ray tasks or detached steps. By default,
     non-spot nodes without accelerators are preferred. New citizens form a majority on spot nodes
     only if all workers are spot nodes. A selector that accepts only spot nodes disables the alarm

@@ -156,7 +156,7 @@ class CoordinatorStatus:
         deputy_node_id: The ID of its deputy's node, or None if the deputy did not respond.
         deputy_release: The deputy's paxos_ray version, or None if unknown.
         second_deputy_node_id: The ID of the second deputy's node. None if it did not respond, or
-            if the island cannot survive the loss of two nodes and therefore has no such deputy.
+            if the island has none, which is usual with fewer than five voters.
         second_deputy_release: The second deputy's paxos_ray version, or None if unknown.
     """
 

@@ -9,6 +9,7 @@ from itertools import combinations, permutations
 import pytest
 
 from tests.virtual.faults import (
+    STEADY_S,
     assert_is_complete,
     keeps_serving,
     machines_by_role,
@@ -101,6 +102,7 @@ def test_a_broken_link(citizens, link):
         island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
         # The coordinator replaces a voter that it cannot reach, because there is a spare node.
         await keeps_serving(island, PER_LINK + PER_LOSS)
+        await keeps_serving(island, 0, seconds=STEADY_S)
         await repair(island, citizens, PER_LOSS)
 
     play(scenario, citizens, citizens + 1)

@@ -10,7 +10,7 @@ import pytest
 from ray.exceptions import RayError
 
 from paxos_ray.coordinator.deputies import Deputies
-from paxos_ray.coordinator.deputy import Deputy
+from paxos_ray.coordinator.deputy import Deputy, appoint
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
@@ -123,7 +123,9 @@ def test_a_deputy_on_the_coordinators_node_is_replaced_if_there_is_another_node(
         deputy: Any = SimpleNamespace(know=SimpleNamespace(remote=know), actor="the deputy")
         membership = Membership(router, TargetSize(1, 3))
         membership.nodes.update([Node(id, "", "", 1.0) for id in ("here", *others)])
-        informing = asyncio.ensure_future(Deputies(router, membership)._inform(DEPUTY, deputy))
+        informing = asyncio.ensure_future(
+            Deputies(router, membership, appoint)._inform(DEPUTY, deputy)
+        )
         await informed.wait()
         await until_async(lambda: informing.done() is ended)
         assert killed == ["the deputy"] * ended
@@ -160,7 +162,7 @@ def test_a_deputy_stays_for_a_client_that_could_not_find_another(
             ip, number = machine.address
             record = {"NodeManagerAddress": ip, "NodeManagerPort": number, "Alive": is_listed}
             monkeypatch.setattr("ray.nodes", lambda: [record])
-            deputies = Deputies(router, membership)
+            deputies = Deputies(router, membership, appoint)
             assert await deputies.on_answer(DEPUTY, deputy, "here", {ip}) is is_replaced
         router.close()
 

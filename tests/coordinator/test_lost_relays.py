@@ -254,7 +254,7 @@ def test_a_broken_link_is_named_instead_of_the_replica_behind_it():
         ends = machines["coordinator"], machines["deputy"]
         before = citizen_actors(island)
         island.block(*ends)
-        await keeps_serving(island, 4)
+        await keeps_serving(island, 8)
         health, reason = health_of(NAME, await island.report())
         assert health == "degraded" and all(address(end) in reason for end in ends), reason
         assert await alarm_kinds(island) == ["link_broken"]

@@ -95,12 +95,19 @@ PARTS = {
     # These run in the background, where they may get almost no CPU time for minutes, so they must
     # not have timeouts.
     "simulated": [
+        "coordinator/test_connected_majority.py::test_a_broken_link[3-coordinator-and-deputy]",
+        "coordinator/test_connected_majority.py::test_a_broken_link[3-voter1-to-coordinator]",
+        "coordinator/test_connected_majority.py::test_lost_nodes[5-coordinator-deputy]",
+        "coordinator/test_connected_majority.py::test_two_losses_in_sequence[3-coordinator-seat0]",
+        "coordinator/test_lost_relays.py",
         "core",
         "machines",
         "procession",
         "simulation",
         "storage/test_damage.py",
     ],
+    # Likewise, but only in `.ci/run all`.
+    "virtual": ["coordinator/test_connected_majority.py"],
     # This takes seconds on its own. When starved of CPU, it takes minutes and slows all other
     # tests.
     "alone": ["island/test_stored.py::test_a_very_large_write_succeeds"],

@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Any
 
 from tests.support.fake_cluster import SimulatedLoop
@@ -79,6 +80,27 @@ class _TimerHandle(asyncio.TimerHandle):
 
 class ProcessLoop(SimulatedLoop):
     """An event loop that runs each callback only while its process runs."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        members = {"__hash__": self.stable_hash()}
+        self._future = type("Future", (asyncio.Future,), members)
+        task = type("Task", (asyncio.Task,), members)
+        self.set_task_factory(lambda loop, work, **options: task(work, loop=loop, **options))
+
+    def stable_hash(self) -> Callable[[Any], int]:
+        """Return a `__hash__` that ignores memory addresses, so that sets keep their order."""
+        numbers = count()
+
+        def hash_of(each: Any) -> int:
+            if not hasattr(each, "_number"):
+                each._number = next(numbers)
+            return each._number
+
+        return hash_of
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return self._future(loop=self)
 
     def call_soon(self, callback: Any, *arguments: Any, context: Any = None) -> asyncio.Handle:
         handle = super().call_soon(callback, *arguments, context=context)

@@ -22,14 +22,14 @@ from paxos_ray.citizen import actor, endpoints, requests
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.pace import PaceMeter
-from paxos_ray.citizen.snapshots import installer
+from paxos_ray.citizen.snapshots import chunks, installer
 from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.client import event_loop
 from paxos_ray.coordinator.maintenance import metrics
 from paxos_ray.lines import local
-from paxos_ray.lines.server import LineServer
+from paxos_ray.lines.server import LineServer, ServedLine
 from paxos_ray.serving import applied_log
-from paxos_ray.transport import failover, probes, ray_calls, ray_internals, worker_process
+from paxos_ray.transport import failover, link, probes, ray_calls, ray_internals, worker_process
 from tests.virtual.cluster import Cluster, Handle, ProcessExit
 from tests.virtual.loop import ProcessLoop, current
 from tests.virtual.network import address, machine_at
@@ -44,6 +44,8 @@ def apply(patch: pytest.MonkeyPatch, loop: ProcessLoop, seed: int) -> None:
     for module in _LAZY_MODULES:
         import_module(f"paxos_ray.{module}")
     patch.setattr("os.urandom", random.Random(seed).randbytes)
+    patch.setattr(link, "random", random.Random(seed))
+    patch.setattr(ServedLine, "__hash__", loop.stable_hash())
     patch.setattr("time.monotonic", loop.time)
     patch.setattr("time.time", lambda: EPOCH_S + loop.time())
     patch.setattr("time.time_ns", lambda: int((EPOCH_S + loop.time()) * 1e9))
@@ -195,6 +197,7 @@ def _ray(patch: pytest.MonkeyPatch) -> dict[Any, Any]:
     patch.setattr("os._exit", exit_process)
     return {
         applied_log.end_process: exit_process,
+        chunks.in_store: list,
         endpoints.ray_surroundings: surroundings,
         metrics.metrics_listener: lambda *_: lambda report: None,
         ray_calls.as_remote: as_remote,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -256,6 +257,18 @@ def pass_time(tracker: Nodes, time_s: float) -> None:
     clock = tracker._clock
     assert isinstance(clock, FakeClock)
     clock.now += time_s
+
+
+def test_new_hosts_spread_over_zones_but_running_ones_stay(tracker: Nodes) -> None:
+    tracker.update(nodes("aaabbc"))
+    zones = {node.id: node.zone for node in tracker.all}
+    suitable = partial(placement.for_host, citizens=())
+    hosts = []
+    for _ in range(3):
+        hosts.append(tracker.choose(Needs(0.0), suitable, hosts))
+    assert sorted(zones[node] for node in hosts) == ["a", "b", "c"]
+    pass_time(tracker, MIN_NODE_AGE_S)
+    assert not any(tracker.should_leave(node, Needs(0.0), suitable) for node in zones)
 
 
 def test_a_node_where_citizens_die_is_avoided_longer_each_time(tracker: Nodes) -> None:
