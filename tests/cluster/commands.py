@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 from tests.cluster.nodes import HEAD, Cluster
 
 
-def paxos_ray(nodes: Cluster, *arguments: str) -> str:
-    """Run `paxos-ray` on the head, and return its output."""
-    line = [*nodes.inside(HEAD), sys.executable, "-m", "paxos_ray.cli", *arguments]
+def paxos_ray(nodes: Cluster, *arguments: str, package: Path | None = None) -> str:
+    """Run `paxos-ray` on the head, and return its output. See `python`."""
+    return python(nodes, "-m", "paxos_ray.cli", *arguments, package=package)
+
+
+def python(nodes: Cluster, *arguments: str, package: Path | None = None) -> str:
+    """Run Python on the head, optionally with the release in the directory `package`."""
+    line = [*nodes.inside(HEAD), sys.executable, *arguments]
     environment = {**nodes.environment, "COLUMNS": "200"}
-    ran = subprocess.run(line, env=environment, capture_output=True, text=True, timeout=60)
+    if package is not None:
+        line = [*nodes.inside(HEAD), "env", "-C", str(package.parent), sys.executable, *arguments]
+        environment["PYTHONPATH"] = str(package)
+    ran = subprocess.run(line, env=environment, capture_output=True, text=True, timeout=150)
     assert ran.returncode == 0, ran.stderr
     return ran.stdout
 
