@@ -101,7 +101,7 @@ def test_a_broken_link(citizens, link):
         ends = machines[sender], machines[receiver]
         island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
         # The coordinator replaces a voter that it cannot reach, because there is a spare node.
-        await keeps_serving(island, PER_LINK + PER_LOSS)
+        await keeps_serving(island, PER_LINK + PER_LOSS, seconds=30.0)
         await keeps_serving(island, 0, seconds=STEADY_S)
         await repair(island, citizens, PER_LOSS)
 

@@ -91,6 +91,8 @@ class Launches:
         seats = self._router.settings.seats(self._target().citizens)
         is_optional = move is Move.OPTIONAL
         silent: list[str] = []  # Ray would start a citizen there only after a minute
+        if self._router.links.separates_relays:  # the other relay would report it as lost
+            silent.append(nodes.here)
         for launched in range(allowed):
             staying = [m for m in self._router.members.values() if m.able and m.id not in leaving]
             place = missing - launched - 1

@@ -56,6 +56,8 @@ def find_successor(router: Router, membership: Membership) -> Member | None:
         return None
     if leader.introduction is None or not membership.nodes.confirmed:
         return None
+    if router.links.separates_relays:  # the deputy would depose a leader on this node
+        return None
     members = [router.members[id] for id in (*government.parliament, *government.constituents)]
     if not all(member.able for member in members) or here in membership.nodes.slow():
         return None

@@ -54,6 +54,11 @@ class BrokenLinks:
 
     # -- sharing the leader with another relay ------------------------------------------------
 
+    @property
+    def separates_relays(self) -> bool:
+        """Whether a deputy is behind a broken link, and cannot reach this node's citizens."""
+        return not self.addresses.keys().isdisjoint(DEPUTIES)
+
     def on_government(self, government: Government) -> None:
         """Note the silent members of a new majority. They accepted it, so a relay reaches them."""
         majority = (self._members.get(id) for id in government.majority)
