@@ -133,7 +133,8 @@ def _etcd(cluster: Cluster, kind: str) -> Iterator[Subject]:
             writer.call(begin_puts, [*members[start:], *members[:start]])
 
         def pauses_s(since: float) -> dict[str, float]:
-            return {"writes_s": max(writer.call(longest_put_s, since) for writer in writers)}
+            waits_s = [writer.call(longest_put_s, since) for writer in writers]
+            return {"stayed_down": 1.0} if None in waits_s else {"writes_s": max(waits_s)}
 
         bystander = members[leader - 2]
         victims = machines[leader], machines[leader - 1]
@@ -174,12 +175,12 @@ def begin_puts(members: Sequence[tuple[str, int]]) -> None:
     threading.Thread(target=write, name="puts", daemon=True).start()
 
 
-def longest_put_s(since: float) -> float:
-    """Return the longest wait since a monotonic time, or infinity if writes have not resumed."""
+def longest_put_s(since: float) -> float | None:
+    """Return the longest wait since a monotonic time, or None if writes do not resume."""
     deadline = time.monotonic() + ETCD_GIVE_UP_S
     while not (_puts and _puts[-1][0] > since):
         if time.monotonic() > deadline:
-            return float("inf")
+            return None
         time.sleep(0.1)
     return max(end - max(start, since) for start, end in _puts.copy())
 
