@@ -134,7 +134,8 @@ def _etcd(cluster: Cluster, kind: str) -> Iterator[Subject]:
 
         def pauses_s(since: float) -> dict[str, float]:
             waits_s = [writer.call(longest_put_s, since) for writer in writers]
-            return {"stayed_down": 1.0} if None in waits_s else {"writes_s": max(waits_s)}
+            ended_s = [wait_s for wait_s in waits_s if wait_s is not None]
+            return {"writes_s": max(ended_s)} if ended_s == waits_s else {"stayed_down": 1.0}
 
         bystander = members[leader - 2]
         victims = machines[leader], machines[leader - 1]
