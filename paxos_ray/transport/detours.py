@@ -81,6 +81,7 @@ class _Call:
     method: str
     arguments: tuple[Any, ...]
     done: Done
+    relay: Peer | None  # None if it went through Ray
 
 
 class DetouringPeer(HostPeer):
@@ -109,8 +110,8 @@ class DetouringPeer(HostPeer):
 
     @override
     def _submit_without_line(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
-        call = _Call(method, arguments, done)
         relay = self.relay if self.relay and _forwards(self.relay) else None
+        call = _Call(method, arguments, done, relay)
 
         def answered(result: Any, error: Exception | None) -> None:
             if relay is None and error is None:
@@ -195,9 +196,9 @@ class DetouringPeer(HostPeer):
         if self.line is not None:
             self._resend([call for call in self._pending if call.method in self.line.methods])
         relay = await self._find_relay()
-        if relay is not None and relay is not self.relay:
+        if relay is not None:  # even the current relay missed the calls made while it restarted
             self.relay = relay
-            self._resend(list(self._pending))
+            self._resend([call for call in self._pending if call.relay is not relay])
         # This probe follows the relay's response, so a host that was merely frozen passes it.
         if await process_answers(address, PROCESS_TIMEOUT_S):
             self.open_line()

@@ -239,6 +239,19 @@ def test_another_relay_takes_over_from_one_that_loses_the_host(play):
     play(scenario)
 
 
+def test_calls_made_while_the_only_useful_relay_restarts_take_it_afterward(play):
+    async def scenario(scene):
+        await scene.block("second")
+        await scene.asks_until("first")
+        relay = scene.relays["first"]
+        line, relay.line = relay.line, None
+        waiting = scene.ask()
+        relay.line = line
+        assert await waiting == "first"
+
+    play(scenario)
+
+
 @pytest.mark.parametrize(
     "options", [{}, {"has_lines": False}, {"forwards": False}], ids=["cut", "no lines", "old"]
 )
