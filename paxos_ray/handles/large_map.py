@@ -195,21 +195,17 @@ class LargeMap:
                 raise UpgradeNeeded(
                     f"a later release wrote {key!r} to {self!r}: install that release to read it"
                 )
-            pickled = fetch(self._client.link.value_stores, content, deadline)
+            value_stores = self._client.link.value_stores
+            pickled = fetch(value_stores, content, deadline)
             if pickled is not None:
                 code = receiver.get()
                 return unpack_value(pickled, code.load_large if code else load_received)
-            if patience.expired and not self._worker_may_have(content, deadline):
+            if patience.expired and is_lost(value_stores, content, deadline):
                 raise ValueLost(
                     f"{self!r}: no reachable citizen has an intact copy of the value of {key!r}: "
                     "put it again, or delete the key"
                 )
             blocking.sleep(_RETRY_DELAY_S)
-
-    def _worker_may_have(self, content: Content, deadline: CallDeadline) -> bool:
-        """Return whether a read may have failed only because this client's worker restarted."""
-        client = self._client
-        return client.is_folder_client and not is_lost(client.link.value_stores, content, deadline)
 
     @takes_key
     def delete(self, key: str, *, timeout_s: Duration | None = None) -> bool:

@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 from collections.abc import Iterator
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import pytest
 import ray
 
 import paxos_ray
-from paxos_ray import Island, LargeMap, StorageError, ValueLost
+from paxos_ray import Island, LargeMap, StorageError, ValueLost, testing
 from paxos_ray.wire import large_values
 from tests.support.soon import await_status, is_whole, until
 
@@ -94,6 +95,19 @@ def test_a_lost_value_is_an_error_that_says_so(
     until(lambda: any("lost" in line for line in island.status().underway))
     island.scale(5, timeout_s=LIMIT_S)
     island.scale(3, timeout_s=LIMIT_S)
+
+
+def test_a_value_is_not_called_lost_while_the_voters_cannot_be_asked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("paxos_ray.handles.large_map.PATIENCE_S", 0.0)
+    with testing.island() as island:
+        models = island.large_map("models")
+        models.put("v1", "text")
+        stores = models._client.link.value_stores
+        answers = chain([((), ())] * 3, repeat(stores.voters(LIMIT_S)))
+        monkeypatch.setattr(stores, "voters", lambda _: next(answers))
+        assert models.get("v1") == "text"
 
 
 def test_a_stored_island_has_its_values_after_it_was_down(cluster: str, tmp_path: Path) -> None:
