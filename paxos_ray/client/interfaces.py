@@ -324,7 +324,7 @@ class Link(Protocol):
     async def ask_deputy(self, method: str, *arguments: Any, limit_s: float) -> Any:
         """Have the deputy answer a read-only call that the coordinator has not answered.
 
-        Returns None unless it is acting for the coordinator and responds within `limit_s` seconds.
+        Returns None if it has no answer within `limit_s` seconds. See `requests.AskDeputy`.
         """
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import uuid
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -24,13 +25,16 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.coordinator.coordinator_watch import SILENCE_S, CoordinatorWatch
 from paxos_ray.coordinator.deposed import exit_if_deposed
 from paxos_ray.coordinator.relay import Relay
+from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.relaying.witnesses import Verdict, ask_witnesses, claim_lease
+from paxos_ray.coordinator.survey import progress_of
 from paxos_ray.retry import spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import relayed_hosts
 from paxos_ray.transport.peer import Peer
+from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import RELAY_RESTARTING
-from paxos_ray.wire.reports import RayAddress
+from paxos_ray.wire.reports import Progress, RayAddress
 from paxos_ray.wire.requests import AskDeputy, Briefing
 from paxos_ray.wire.settings import DEPUTY, INFORM_INTERVAL_S
 from paxos_ray.wire.signing import Credentials
@@ -110,8 +114,17 @@ class Standby:
             raise ActorUnavailableError(RELAY_RESTARTING, None)
 
     async def answer(self, query: AskDeputy) -> Any:
-        """Answer a query, or return None unless the deputy is acting for the coordinator."""
-        return None if self._acting is None else await self._acting.answer(query)
+        """Answer a query that was meant for the coordinator, or return None. See `AskDeputy`."""
+        if self._acting is not None:
+            return await self._acting.answer(query)
+        if self._name != DEPUTY and self._relay() is None:  # one more relay is enough
+            return None
+        with contextlib.suppress(*UNANSWERED):
+            if query.method == "read":
+                return await self._wake().read(*query.arguments)
+            if query.method == "progress" and not query.arguments:
+                return await _current_progress(self._wake())
+        return None
 
     # -- acting -------------------------------------------------------------------------------
 
@@ -208,3 +221,10 @@ class Standby:
             if (relay := self._relay()) is not None:
                 relay.router.queue.leave()
                 relay.router.close()
+
+
+async def _current_progress(relay: Relay) -> Progress:
+    """Return the government and its live citizens, once the leader has confirmed that it leads."""
+    await relay.read(seal([]))
+    router = relay.router
+    return replace(progress_of(router, relay.membership, router.changed.count), shaped=False)

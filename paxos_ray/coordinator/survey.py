@@ -6,12 +6,12 @@ import asyncio
 import os
 from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 import ray
 from ray.exceptions import RayError
 
 from paxos_ray.client.event_loop import in_thread
-from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
 from paxos_ray.coordinator.membership.distance import PlacedDeputy
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.nodes import Nodes
@@ -25,6 +25,9 @@ from paxos_ray.wire.reports import CitizenReport, IslandReport, Node, Progress
 from paxos_ray.wire.requests import ReportDeputy, ReportStatus
 from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
 from paxos_ray.wire.version import __version__
+
+if TYPE_CHECKING:  # an idle deputy imports this module, but not the code for hosts
+    from paxos_ray.coordinator.maintenance.hosts import HostSupervisor
 
 EVENTS_IN_STATUS = 8
 

@@ -380,7 +380,9 @@ class MeasureRoundTrips(Request[dict[str, float]], entry=DEPUTY_ENTRY):
 class AskDeputy(Request[Any], entry=DEPUTY_ENTRY):
     """Asks a deputy to answer a read-only call to the coordinator's `method`, or a `REQUEST`.
 
-    The response is None unless the deputy is acting for a lost coordinator.
+    Unless the deputy is acting for a lost coordinator, it answers only what any relay can: `read`,
+    and `progress` without arguments, whose callers need just the government and its live citizens.
+    The response to other queries is None.
     """
 
     method: str

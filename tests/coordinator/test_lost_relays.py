@@ -6,6 +6,8 @@ import pytest
 
 from paxos_ray.coordinator.health import alarms_in, health_of
 from paxos_ray.machines.level import Feature
+from paxos_ray.wire.codec import seal
+from paxos_ray.wire.requests import AskDeputy
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, SECOND_DEPUTY
 from tests.virtual.cluster import HEALTH_CHECKS_S, Handle
 from tests.virtual.faults import (
@@ -14,7 +16,7 @@ from tests.virtual.faults import (
     machines_by_role,
     repair,
 )
-from tests.virtual.island import NAME, play
+from tests.virtual.island import NAME, play, run_in
 from tests.virtual.network import address
 
 pytestmark = pytest.mark.slow
@@ -241,6 +243,37 @@ def test_clients_leave_a_coordinator_that_they_reach_but_the_voters_do_not():
             island.block(machines["coordinator"], machines[role])
         await keeps_serving(island, 10, [machines["coordinator"]])
         assert island.longest_wait_s(island.clock() - 10.0, [machines["coordinator"]]) < 0.5
+
+    play(scenario, 3, 3)
+
+
+@pytest.mark.parametrize("role", ["deputy", "spare1"])
+def test_a_client_that_cannot_reach_the_coordinator_still_finds_the_voters(role):
+    """Large values, log streams and gateways need these queries."""
+
+    async def scenario(island):
+        machines = machines_by_role(island)
+        island.block(machines[role], machines["coordinator"])
+        await keeps_serving(island, ANY)
+        writer = island.writers[machines[role]]
+
+        def ask(*query):
+            return run_in(writer.process, lambda: writer.client.link.ask_deputy(*query, limit_s=2))
+
+        assert not island.acting_machines()
+        assert await ask("read", seal([])) is not None
+        assert (await ask("progress")).government == island.government
+        assert await ask("progress", -1, 0.0) is None, "only the coordinator knows what is underway"
+
+    play(scenario, 3, 4)
+
+
+def test_an_idle_deputy_names_the_voters_and_is_idle_again_afterward():
+    async def scenario(island):
+        query = AskDeputy(method="progress", arguments=())
+        progress = await island.call(DEPUTY, lambda peer: peer.request(query))
+        assert {*progress.living} == {*island.government.parliament} and not progress.shaped
+        await until(lambda: island.cluster.names[DEPUTY].instance._relay is None)
 
     play(scenario, 3, 3)
 
