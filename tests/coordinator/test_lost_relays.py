@@ -162,6 +162,38 @@ def test_the_returning_coordinator_finds_a_citizen_whose_deputy_died_before_it_j
     play(scenario, 3, 4)
 
 
+def test_a_coordinator_that_only_hung_finds_a_citizen_whose_deputy_died_before_it_joined():
+    async def scenario(island):
+        before, coordinator = citizen_actors(island), island.cluster.names[COORDINATOR].process
+        coordinator.freeze()
+        await until(island.acting_machines)
+        island.cluster.names[CITIZEN + island.government.parliament[-1]].process.end()
+        await until(lambda: citizen_actors(island) - before)
+        island.cluster.names[DEPUTY].process.end()
+        coordinator.thaw()
+        await repair(island, 3, ANY, lost=island.network.machines)
+
+    play(scenario, 3, 4)
+
+
+def test_a_coordinator_does_not_stop_its_newcomers_once_the_deputy_has_added_them():
+    """The coordinator reaches only the head, so it can still have Ray kill them."""
+
+    async def scenario(island):
+        before, home = citizen_actors(island), machines_by_role(island)["coordinator"]
+        await island.scale(5)
+        await until(lambda: len(citizen_actors(island) - before) == 2)
+        newcomers = citizen_actors(island) - before
+        for machine in {*island.network.machines[1:]} - {home}:
+            island.block(home, machine)
+        await asyncio.sleep(15.0)
+        assert newcomers <= citizen_actors(island)
+        assert newcomers <= {CITIZEN + id for id in island.government.citizens}
+        await repair(island, 5, ANY, lost=island.network.machines)
+
+    play(scenario, 3, 6)
+
+
 def test_the_second_deputy_takes_over_from_an_acting_one_that_hangs():
     async def scenario(island):
         machines = machines_by_role(island)

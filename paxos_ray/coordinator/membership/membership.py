@@ -42,6 +42,7 @@ log = logging.getLogger("paxos_ray")
 
 _CHECK_INTERVAL_S = 0.5
 _FIND_INTERVAL_S = 2.0
+_ORPHAN_INTERVAL_S = 30.0  # between searches for citizens whose relay died before they joined
 _REPLACE_DELAY_S = 1.0  # before a lost citizen is replaced
 _MAX_ABSENCE_S = 600.0  # the longest wait for a silent voter, regardless of file size
 
@@ -73,6 +74,7 @@ class Membership:
         self._no_quorum_at = -math.inf  # when a majority was last missing
         self._only_adds = False
         self._finding: asyncio.Task[None] | None = None
+        self._found_at = clock()  # when the citizens were last listed
         self._restarts = VoterRestarts(router, lambda: self.target, self.nodes)
 
     # -- the target ---------------------------------------------------------------------------
@@ -217,7 +219,8 @@ class Membership:
         else:
             self._no_quorum_at = now
             await self._restarts.restart(government)
-        if now - self._no_quorum_at < _FIND_INTERVAL_S * 2:  # this relay may have been cut off
+        may_be_cut_off = now - self._no_quorum_at < _FIND_INTERVAL_S * 2
+        if may_be_cut_off or now - self._found_at >= _ORPHAN_INTERVAL_S:
             self._find_others()
         alive = [id for id in _seniority(government) if id in router.members]
         alive = [id for id in alive if id not in self._leaving and self._is_alive(id)]
@@ -248,11 +251,16 @@ class Membership:
         router = self._router
 
         async def find_others() -> None:
+            earlier = {*router.members}
             with suppress(RayError, OSError, RuntimeError):  # the head is down
-                router.adopt(await asyncio.to_thread(find, router.island, router.credentials))
+                listed = await asyncio.to_thread(find, router.island, router.credentials)
+                # This relay may have launched or stopped some of them in the meantime.
+                own = {*self.joining.pending, *earlier} - router.members.keys()
+                router.adopt(member for member in listed if member.id not in own)
             await asyncio.sleep(_FIND_INTERVAL_S)
 
         if self._finding is None or self._finding.done():
+            self._found_at = asyncio.get_running_loop().time()
             self._finding = spawn(find_others())
 
     def _remove_lost_newcomers(self, government: Government, alive: list[str]) -> None:
