@@ -199,14 +199,19 @@ def sync_to_disk(path: Path) -> None:
     """Flush a file's contents or a directory's entries with fsync. Raises `OSError`."""
     file = os.open(path, os.O_RDONLY)
     try:
-        # On macOS `fsync` leaves the data in the drive's cache.
-        if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
-            with suppress(OSError):  # not all filesystems support it
-                fcntl.fcntl(file, full_sync)
-                return
-        os.fsync(file)
+        sync_open_file(file)
     finally:
         os.close(file)
+
+
+def sync_open_file(file: int) -> None:
+    """Flush an open file's contents with fsync. Raises `OSError`."""
+    # On macOS `fsync` leaves the data in the drive's cache.
+    if (full_sync := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        with suppress(OSError):  # not all filesystems support it
+            fcntl.fcntl(file, full_sync)
+            return
+    os.fsync(file)
 
 
 def start_writeback(path: Path, offset: int, size: int) -> None:

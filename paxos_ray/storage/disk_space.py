@@ -8,6 +8,8 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
+from paxos_ray.system import sync_open_file
+
 RESERVE_BYTES = 128 << 20
 """The free space below which a disk counts as full.
 
@@ -87,7 +89,7 @@ def write_problem(directory: Path) -> str:
         with tempfile.TemporaryFile(dir=directory) as file:
             file.write(os.urandom(TRIAL_BYTES))  # a filesystem may compress zeros
             file.flush()
-            os.fsync(file.fileno())
+            sync_open_file(file.fileno())
     except OSError as error:
         return error.strerror or str(error)
     return ""
