@@ -164,18 +164,23 @@ class Standby:
         self.is_active = False
 
     async def _ask_voters(self, address: RayAddress) -> Verdict:
-        return await ask_witnesses(*self._voters(), address)
+        witnesses, voters = self._voters()
+        return await ask_witnesses(witnesses, voters or len(witnesses), address)
 
-    def _voters(self) -> tuple[list[Peer], int]:
-        """Return the voters that this deputy knows, and the number of all voters."""
+    def _voters(self) -> tuple[list[Peer], int | None]:
+        """Return the voters that this deputy knows, and the number of all voters.
+
+        Returns all citizens and None if it does not know which of them vote.
+        """
         actors, relay = dict(self._citizens()), self._relay()
-        voters = self._watch.briefing["voters"] or tuple(actors)
+        voters = self._watch.briefing["voters"]
         if relay is not None and relay.router.government is not None:
             voters = relay.router.government.parliament
             actors |= {id: member.handle for id, member in relay.router.members.items()}
         elif self._informed_at > self._briefed_at + INFORM_INTERVAL_S:
-            voters = tuple(actors)  # the acting deputy may have replaced the briefing's voters
-        return [Peer(actors[id], self._credentials) for id in voters if id in actors], len(voters)
+            voters = ()  # the acting deputy may have replaced the briefing's voters
+        known = [Peer(actors[id], self._credentials) for id in voters or actors if id in actors]
+        return known, len(voters) or None
 
     def _on_briefing(self, briefing: Briefing) -> None:
         relayed_hosts(self._island, self._credentials).expect(briefing["hosts"])

@@ -210,6 +210,16 @@ def test_the_second_deputy_takes_over_from_an_acting_one_that_hangs():
     play(scenario, 5, 5)
 
 
+def test_constituents_cannot_outvote_the_lease_of_an_acting_deputy():
+    """The acting deputy tells the other one who the citizens are, but not which of them vote."""
+
+    async def scenario(island):
+        await keeps_serving(island, ANY, cut(island, "coordinator"), seconds=30.0)
+        assert SECOND_DEPUTY in island.process_names()
+
+    play(scenario, 7, 8, parliament_size=3)
+
+
 @pytest.mark.parametrize("supervisor", ["coordinator", "deputy"])
 def test_a_replacement_whose_node_is_lost_while_it_starts_is_launched_elsewhere(supervisor):
     async def scenario(island):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Collection
 from enum import Enum, auto
 
@@ -45,23 +46,27 @@ async def ask_witnesses(witnesses: Collection[Peer], voters: int, address: RayAd
     return Verdict.REACHABLE if any(answers) else Verdict.UNKNOWN
 
 
-async def claim_lease(witnesses: Collection[Peer], voters: int, deputy: str) -> bool:
+async def claim_lease(witnesses: Collection[Peer], voters: int | None, deputy: str) -> bool:
     """Return whether this deputy may act for the coordinator. See `ask_witnesses`.
 
     It may if a majority agrees, or if no voter refuses. Of two deputies that each reach a majority,
     at most one therefore acts, and one without a majority can still report the status.
+
+    `voters` is None if the witnesses may include constituents. Those never hear the other deputy's
+    claims, so no number of them can outvote a refusal.
     """
+    seats = math.inf if voters is None else voters
     claim = ClaimActing(deputy=deputy, seconds=LEASE_S)
-    answers = await _poll(witnesses, voters, claim, CLAIM_TIMEOUT_S)
-    if 2 * answers.count(True) > voters or False not in answers:
+    answers = await _poll(witnesses, seats, claim, CLAIM_TIMEOUT_S)
+    if 2 * answers.count(True) > seats or False not in answers:
         return True
     release = ClaimActing(deputy=deputy, seconds=0.0)  # so that a split vote does not last
-    spawn(_poll(witnesses, voters, release, CLAIM_TIMEOUT_S))
+    spawn(_poll(witnesses, seats, release, CLAIM_TIMEOUT_S))
     return False
 
 
 async def _poll(
-    witnesses: Collection[Peer], voters: int, request: Request[bool], limit_s: float
+    witnesses: Collection[Peer], voters: float, request: Request[bool], limit_s: float
 ) -> list[bool | None]:
     """Collect responses until a majority agrees, or `limit_s` have passed."""
     calls = [asyncio.ensure_future(_ask(witness, request)) for witness in witnesses]
