@@ -125,7 +125,16 @@ class Deputies:
             return True
         seats = router.settings.seats(self._membership.target.citizens)
         lacks_relay = self._is_acting or DEPUTY in router.links.addresses
-        return needs_second_deputy(router.government, seats, router.level, lacks_relay)
+        return needs_second_deputy(len(self._citizen_nodes()), seats, router.level, lacks_relay)
+
+    def _citizen_nodes(self) -> set[str]:
+        """Return the live nodes that run the government's citizens, even silent ones."""
+        government, members = self._router.government, self._router.members
+        homes = {
+            (id in members and members[id].node) or citizen.properties.get("node")
+            for id, citizen in ({} if government is None else government.citizens).items()
+        }
+        return {node.id for node in self._nodes.all if node.id in homes}
 
     @property
     def _is_acting(self) -> bool:

@@ -14,9 +14,10 @@ from paxos_ray.core.government import Government
 from paxos_ray.island.control import RETRY_DELAY_S
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.link import RayLink
+from paxos_ray.transport.older_releases import citizens_of, introductions_of
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.requests import ReportDeputy
-from paxos_ray.wire.settings import DEPUTIES, DEPUTY
+from paxos_ray.wire.settings import DEPUTY, SECOND_DEPUTY
 
 log = logging.getLogger("paxos_ray")
 
@@ -28,9 +29,12 @@ def await_deputy(client: Client, government: Government, launch_deadline: Deadli
     """If the citizens run on several nodes, wait until each deputy knows all voters."""
     if len({citizen.properties.get("node") for citizen in government.citizens.values()}) < 2:
         return
-    has_second = needs_second_deputy(government, len(government.parliament), client.level)
-    awaited = [*DEPUTIES] if has_second else [DEPUTY]
     deadline = Deadline(launch_deadline.left_s(at_most=DEPUTY_WAIT_S))
+    awaited, seats = [DEPUTY], len(government.parliament)
+    if needs_second_deputy(len(government.citizens), seats, client.level):  # if spread out
+        nodes = {each.node for each in introductions_of(citizens_of(client.link))}
+        if needs_second_deputy(len(nodes), seats, client.level):
+            awaited.append(SECOND_DEPUTY)
     while not deadline.expired:
         failover = cast(RayLink, client.link).failover
         if (deputy := failover.deputies.get(awaited[0])) is not None:

@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from paxos_ray.coordinator.health import alarms_in, health_of
+from paxos_ray.coordinator.membership import joining
+from paxos_ray.core.government import Citizen
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.requests import AskDeputy
@@ -69,6 +71,25 @@ def test_there_is_no_second_deputy_without_the_nodes_or_the_level(nodes, level):
             assert island.acting_machines() and SECOND_DEPUTY not in island.cluster.names
 
     play(scenario, 5, nodes, kept_level=level)
+
+
+@pytest.mark.parametrize("nodes", [1, 5])
+def test_the_second_deputy_depends_on_where_the_citizens_run_now(nodes, monkeypatch):
+    """A stored island's government still lists the nodes of the clusters that it ran on before."""
+
+    def joined_earlier(id, properties, cookie):
+        node = f"9-{id}" if nodes == 1 else "9-old"
+        return Citizen(id=id, properties={**properties, "node": node}, cookie=cookie)
+
+    async def scenario(island):
+        assert (SECOND_DEPUTY in island.cluster.names) == (nodes > 1)
+        island.cluster.names[COORDINATOR].process.freeze()
+        await until(island.acting_machines)
+        await asyncio.sleep(10.0)
+        assert (SECOND_DEPUTY in island.cluster.names) == (nodes > 1)
+
+    monkeypatch.setattr(joining, "Citizen", joined_earlier)
+    play(scenario, 5, nodes)
 
 
 def test_the_second_deputy_comes_and_goes_with_the_fifth_voter():

@@ -21,7 +21,6 @@ from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
-from paxos_ray.core.government import Government
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.labels import Selector, selects
 from paxos_ray.wire.reports import Node, NodeClass
@@ -305,16 +304,13 @@ def for_deputy(
     return [node for node in apart if drawbacks[node] == fewest]
 
 
-def needs_second_deputy(
-    government: Government | None, seats: int, level: int, lacks_relay: bool = False
-) -> bool:
+def needs_second_deputy(nodes: int, seats: int, level: int, lacks_relay: bool = False) -> bool:
     """Return whether an island with this many `seats` for voters needs a third relay.
 
     It does if it can survive the loss of two nodes, or if it `lacks_relay` because the other two
-    cannot reach each other.
+    cannot reach each other. `nodes` is the number of nodes that its citizens run on now. The
+    government lists those that they joined on, which may belong to an earlier cluster.
     """
-    citizens = () if government is None else government.citizens.values()
-    nodes = len({citizen.properties.get("node") for citizen in citizens})
     is_useful = nodes > 1 if lacks_relay else seats >= 5 and nodes >= 3
     return is_useful and level >= Feature.THIRD_RELAY
 
