@@ -65,6 +65,8 @@ class CoordinatorWatch:
         """The latest briefing."""
         self.must_notice_end: Callable[[], bool] = lambda: False
         """Returns whether `listen` must return within milliseconds of the coordinator's end."""
+        self.on_response: Callable[[], None] = lambda: None
+        """Called whenever the coordinator responds, even if its release sends no briefings."""
         self._island = island
         self._credentials = credentials
         self._ask_voters = ask_voters
@@ -87,6 +89,7 @@ class CoordinatorWatch:
                 self._has_ended = isinstance(cause, ProcessEnded | NotAdmitted)
                 if isinstance(cause, UpgradeNeeded):  # it is alive, but runs an earlier release
                     self._heard.set()
+                    self.on_response()
                 if not self._has_ended:
                     await self._pause(CHECK_INTERVAL_S)
 
@@ -104,6 +107,7 @@ class CoordinatorWatch:
         self.briefing = await self._coordinator.request(BriefDeputy(news=self.briefing["news"]))
         self._is_starting = False
         self._heard.set()
+        self.on_response()
         self._on_briefing(self.briefing)
         if self.briefing["node"] != self._node:
             self._locate(self.briefing["node"])

@@ -87,10 +87,11 @@ class Standby:
         self._appoint = appoint
         self._watch = CoordinatorWatch(island, credentials, self._ask_voters, self._on_briefing)
         self._watch.must_notice_end = lambda: name != DEPUTY and relay() is not None
+        self._watch.on_response = self._retire_if_unwanted
         self._acting: ActingCoordinator | None = None
         self._preparing: dict[str, asyncio.Task[Any]] = {}
         self._clock = asyncio.get_running_loop().time
-        self._informed_at = self._briefed_at = self._briefed_since = self._clock()
+        self._informed_at = self._briefed_at = self._heard_at = self._heard_since = self._clock()
         self._retiring: asyncio.Task[None] | None = None
         self.is_active = False
         """Whether this deputy is acting, so that the relay must keep running."""
@@ -184,13 +185,7 @@ class Standby:
 
     def _on_briefing(self, briefing: Briefing) -> None:
         relayed_hosts(self._island, self._credentials).expect(briefing["hosts"])
-        now = self._clock()
-        if now - self._briefed_at > 2 * SILENCE_S:
-            self._briefed_since = now
-        self._briefed_at = now
-        is_unwanted = now - max(self._briefed_since, self._informed_at) > FORGOTTEN_AFTER_S
-        if is_unwanted and self._name != DEPUTY and self._relay() is None:
-            self._retire()
+        self._briefed_at = self._clock()
         # Both would take seconds in a failover. By then, the files may also have been upgraded.
         if briefing["hosts"] or briefing["node"] != ray.get_runtime_context().get_node_id():
             self._prepare("code", import_module, _ACTING_MODULE)
@@ -210,6 +205,16 @@ class Standby:
             if self._clock() - self._informed_at > FORGOTTEN_AFTER_S:
                 with contextlib.suppress(*_RAY_ERRORS):
                     await in_thread(exit_if_deposed, self._island)
+
+    def _retire_if_unwanted(self) -> None:
+        """End an idle second deputy if the coordinator keeps responding but does not inform it."""
+        now = self._clock()
+        if now - self._heard_at > 2 * SILENCE_S:
+            self._heard_since = now
+        self._heard_at = now
+        is_unwanted = now - max(self._heard_since, self._informed_at) > FORGOTTEN_AFTER_S
+        if is_unwanted and self._name != DEPUTY and self._relay() is None:
+            self._retire()
 
     def _retire(self) -> None:
         """Stop relaying immediately, and then have Ray end this actor for good."""

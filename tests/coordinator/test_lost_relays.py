@@ -9,7 +9,7 @@ from paxos_ray.coordinator.membership import joining
 from paxos_ray.core.government import Citizen
 from paxos_ray.machines.level import Feature
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.requests import AskDeputy
+from paxos_ray.wire.requests import AskDeputy, BriefDeputy
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, SECOND_DEPUTY
 from tests.virtual.cluster import HEALTH_CHECKS_S, Handle
 from tests.virtual.faults import (
@@ -104,6 +104,19 @@ def test_the_second_deputy_comes_and_goes_with_the_fifth_voter():
         assert (await island.report()).second_deputy_node is None
 
     play(scenario, 3, 5)
+
+
+def test_the_second_deputy_leaves_when_a_coordinator_without_briefings_returns():
+    """Release 0.16 sends none, and knows nothing about the deputy that started in its absence."""
+
+    async def scenario(island):
+        del island.cluster.names[COORDINATOR].instance._requests._functions[BriefDeputy]
+        await asyncio.sleep(2.0)
+        lost = cut(island, "coordinator")
+        await until(lambda: SECOND_DEPUTY in island.process_names())
+        await repair(island, 3, ANY, lost)
+
+    play(scenario, 3, 4)
 
 
 @pytest.mark.parametrize("is_relaying", [False, True])
