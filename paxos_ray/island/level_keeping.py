@@ -178,7 +178,8 @@ class LevelKeeper:
         control = self._control
         if self._level is None:  # this renewal has changed nothing, but an earlier one may continue
             progress = control.progress(deadline)
-            if not left_to_renew(progress):
+            makes_permanent = self._is_permanent and is_kept_temporarily(progress.republic)
+            if not (left_to_renew(progress) or makes_permanent):
                 return
             self._republic, self._level = progress.republic, read_level(control, deadline)
         level = self._level

@@ -197,6 +197,15 @@ def test_an_early_interrupt_keeps_the_level_only_during_another_renewal(cluster,
     assert (outcome_of(interrupt) is None) == (stored is None)
 
 
+def test_keep_level_makes_a_kept_level_permanent_even_if_interrupted_early(cluster):
+    cluster.interrupt()
+    cluster.replace()
+    interrupt = cluster.interrupt("restart_older_relays", keep_level=True)
+    cluster.renew()
+    assert cluster.level == OLD
+    assert state_of(interrupt) is LevelState.KEPT_PERMANENTLY
+
+
 def test_a_late_interrupt_reports_the_new_level(cluster):
     interrupt = cluster.interrupt("restart_relays")
     assert f"has already risen to {LEVEL}" in interrupt.__notes__[-1]
