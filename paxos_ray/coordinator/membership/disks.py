@@ -164,7 +164,7 @@ class Disks:
             for id, address in ((node.id, node.address) for node in report.nodes):
                 was_alarmed = latest.get(disk_alarm_name(address)) == "alarm"
                 if id in self.alarmed or (was_alarmed and id not in self._occupied):
-                    self._probe(id)
+                    self._probe(id, was_alarmed=True)
 
     def note_unusable(self, citizens: Iterable[CitizenReport]) -> None:
         """Raise the alarm for the unusable disks in these reports. Only a probe clears it."""
@@ -270,19 +270,24 @@ class Disks:
         """
         return state.reserve_bytes + (0 if node in self._occupied else self._file_bytes)
 
-    def _probe(self, node: str) -> asyncio.Task[DiskState | None]:
-        """Start a probe unless one is pending, so that a hung disk ties up only one process."""
+    def _probe(self, node: str, was_alarmed: bool = False) -> asyncio.Task[DiskState | None]:
+        """Start a probe unless one is pending, so that a hung disk ties up only one process.
+
+        A disk that `was_alarmed` needs the margin, even if another relay raised that alarm.
+        """
         if node not in self._probes or self._probes[node].done():
-            self._probes[node] = spawn(self._run_probe(node))
+            self._probes[node] = spawn(self._run_probe(node, was_alarmed))
         return self._probes[node]
 
-    async def _run_probe(self, node: str) -> DiskState | None:
+    async def _run_probe(self, node: str, was_alarmed: bool) -> DiskState | None:
         assert self._directory is not None
+        last = self.alarmed.get(node, DiskState(0, 0) if was_alarmed else None)
         try:
-            state = await read_disk(node, self._directory, self.alarmed.get(node))
+            state = await read_disk(node, self._directory, last)
         except (RayError, OSError, RuntimeError):  # the last known state still applies
             return None
-        is_tight = node in self.alarmed and state.usable_bytes < self._margin_bytes(node, state)
+        needs_margin = was_alarmed or node in self.alarmed
+        is_tight = needs_margin and state.usable_bytes < self._margin_bytes(node, state)
         if state.is_unusable or is_tight:
             self.alarmed[node] = state
             return state

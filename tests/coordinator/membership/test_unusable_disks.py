@@ -247,6 +247,18 @@ def test_a_new_coordinator_probes_only_the_disks_with_an_active_alarm(play, kind
     play(test)
 
 
+def test_a_new_coordinator_keeps_an_alarm_until_the_disk_has_space_for_a_citizen(play):
+    async def test(scene: Scene) -> None:
+        scene.router.events.record("alarm", "warning", "full", subject=disk_alarm_name("D"))
+        scene.states["D"] = EMPTY._replace(free_bytes=229 * MB)  # its citizen's files were deleted
+        assert len(await scene.disk_alarms()) == 1
+        scene.states["D"] = EMPTY._replace(free_bytes=230 * MB)
+        for _ in range(2):  # the end of the alarm has not been recorded yet
+            assert not await scene.disk_alarms()
+
+    play(test)
+
+
 def test_a_hung_disk_gets_one_probe_and_blocks_no_launch(play, monkeypatch):
     async def test(scene: Scene) -> None:
         scene.states["A"] = None
