@@ -30,8 +30,8 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 580, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 416, "client.client coordinator durable.host handles"),
+    "launching program": Process("island.launch", 565, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 417, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 210, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
