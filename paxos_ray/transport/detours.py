@@ -23,7 +23,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-import ray
 from ray.exceptions import RayError
 from typing_extensions import override
 
@@ -33,8 +32,7 @@ from paxos_ray.retry import spawn
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.line_rpc import ASK_HOST, Done
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers
-from paxos_ray.transport.ray_calls import call_ray
+from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, own_ip_toward, process_answers
 from paxos_ray.transport.ray_internals import actor_record, has_ray_client
 from paxos_ray.transport.rpc import translate_error
 from paxos_ray.wire.errors import PaxosError, UpgradeNeeded
@@ -247,7 +245,7 @@ class DetouringPeer(HostPeer):
             log.warning(
                 "this process on the node at %s cannot reach host %s on the node at %s, although "
                 "other nodes can. %s. Check the network between these two nodes",
-                call_ray(ray.util.get_node_ip_address),
+                own_ip_toward(address),
                 self._id,
                 address[0],
                 effect,

@@ -68,6 +68,20 @@ class Port(NamedTuple):
         return sorted(self.samples_s)[1]
 
 
+def own_ip_toward(address: RayAddress) -> str:
+    """Return the IP address from which this machine connects to `address`. Sends nothing.
+
+    In a driver, `ray.util.get_node_ip_address` can return the head's address instead.
+    """
+    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as unused:
+            unused.connect(address)
+            return str(unused.getsockname()[0])
+    except OSError:  # there is no route
+        return socket.gethostname()
+
+
 async def measure_port(address: RayAddress) -> Port | None:
     """Measure the port at `address`. Returns None if it is unreachable, as behind a firewall."""
     clock = asyncio.get_running_loop().time

@@ -141,7 +141,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> Callable[[], list[str]]:
 @pytest.fixture
 def play(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
     monkeypatch.setattr("ray.is_initialized", lambda: True)
-    monkeypatch.setattr("ray.util.get_node_ip_address", lambda: "10.0.0.1")
+    monkeypatch.setattr(detours, "own_ip_toward", lambda _: "10.0.0.1")
     record = SimpleNamespace(address=ADDRESS)
     monkeypatch.setattr(detours, "actor_record", AsyncMock(return_value=record))
     for name in ("SILENCE_S", "CHECK_INTERVAL_S", "ASK_CITIZENS_AFTER_S"):

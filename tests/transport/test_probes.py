@@ -18,6 +18,11 @@ from paxos_ray.transport.probes import (
 from tests.transport.ports import port
 
 
+def test_the_own_end_of_a_link_depends_on_the_route_and_not_on_ray(monkeypatch) -> None:
+    monkeypatch.setattr("ray.util.get_node_ip_address", lambda: "the head's address")
+    assert probes.own_ip_toward(("127.0.0.1", 9)) == "127.0.0.1"
+
+
 def test_a_process_that_is_busy_or_has_exited_is_not_cut_off() -> None:
     with port() as busy, port(silent=True) as far:
         with port() as ended:
