@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -30,7 +31,18 @@ from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.transport.rpc import translate_error
 from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded
 from paxos_ray.wire.reports import RayAddress
-from paxos_ray.wire.requests import BRIEFING_INTERVAL_S, BriefDeputy, Briefing
+from paxos_ray.wire.requests import (
+    BRIEFING_INTERVAL_S,
+    REQUEST,
+    AskDeputy,
+    BriefDeputy,
+    Briefing,
+    ReadEnvironment,
+    ReadEvents,
+    ReadLimits,
+    ReadSamples,
+    parse_request,
+)
 from paxos_ray.wire.settings import COORDINATOR
 from paxos_ray.wire.signing import Credentials
 
@@ -46,6 +58,8 @@ MAX_RETRANSMISSION_S = 120.0
 CHECK_INTERVAL_S = 0.5
 _MIN_BRIEFING_INTERVAL_S = 0.05  # a changing island would otherwise send them continuously
 _URGENT_INTERVAL_S = 0.01
+
+_FORWARDED = ReadEnvironment, ReadEvents, ReadLimits, ReadSamples
 
 
 class CoordinatorWatch:
@@ -72,6 +86,7 @@ class CoordinatorWatch:
         self._ask_voters = ask_voters
         self._on_briefing = on_briefing
         self._heard = asyncio.Event()  # set by any sign of life
+        self._heard_at = -math.inf
         self._has_ended = False
         self._is_starting = False  # whether Ray is still creating the island's first coordinator
         self._coordinator: Any = None
@@ -88,8 +103,7 @@ class CoordinatorWatch:
                 cause = translate_error(error)
                 self._has_ended = isinstance(cause, ProcessEnded | NotAdmitted)
                 if isinstance(cause, UpgradeNeeded):  # it is alive, but runs an earlier release
-                    self._heard.set()
-                    self.on_response()
+                    self._on_heard()
                 if not self._has_ended:
                     await self._pause(CHECK_INTERVAL_S)
 
@@ -106,12 +120,42 @@ class CoordinatorWatch:
             self._coordinator = Peer(actor, self._credentials)
         self.briefing = await self._coordinator.request(BriefDeputy(news=self.briefing["news"]))
         self._is_starting = False
-        self._heard.set()
-        self.on_response()
+        self._on_heard()
         self._on_briefing(self.briefing)
         if self.briefing["node"] != self._node:
             self._locate(self.briefing["node"])
         await self._pause(_MIN_BRIEFING_INTERVAL_S)
+
+    async def forward(self, query: AskDeputy) -> Any:
+        """Return the coordinator's response to a cheap query that changes nothing, or None.
+
+        The client that asked may be behind a broken link. Gives up if the briefings stop.
+        """
+        if self._is_silent:
+            return None
+        request = parse_request(*query.arguments) if query.method == REQUEST else None
+        if query.method == "survey" and not query.arguments[0]:  # without digests
+            call = self._coordinator.survey.remote(*query.arguments)
+        elif isinstance(request, _FORWARDED):
+            call = self._coordinator.request(request)
+        else:
+            return None
+        response = asyncio.ensure_future(call)
+        try:
+            while not (response.done() or self._is_silent):
+                await asyncio.wait([response], timeout=CHECK_INTERVAL_S)
+            return response.result() if response.done() and not response.exception() else None
+        finally:
+            response.cancel()
+
+    @property
+    def _is_silent(self) -> bool:
+        return asyncio.get_running_loop().time() - self._heard_at > SILENCE_S
+
+    def _on_heard(self) -> None:
+        self._heard_at = asyncio.get_running_loop().time()
+        self._heard.set()
+        self.on_response()
 
     async def await_loss(self) -> dict[str, RayAddress]:
         """Wait until the coordinator is lost. Returns the hosts that have just ignored a probe."""

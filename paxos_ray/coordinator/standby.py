@@ -35,7 +35,7 @@ from paxos_ray.transport.peer import Peer
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import RELAY_RESTARTING
 from paxos_ray.wire.reports import Progress, RayAddress
-from paxos_ray.wire.requests import AskDeputy, Briefing
+from paxos_ray.wire.requests import REQUEST, AskDeputy, Briefing
 from paxos_ray.wire.settings import DEPUTY, INFORM_INTERVAL_S
 from paxos_ray.wire.signing import Credentials
 
@@ -118,6 +118,8 @@ class Standby:
         """Answer a query that was meant for the coordinator, or return None. See `AskDeputy`."""
         if self._acting is not None:
             return await self._acting.answer(query)
+        if query.method in ("survey", REQUEST):
+            return await self._watch.forward(query)
         if self._name != DEPUTY and self._relay() is None:  # one more relay is enough
             return None
         with contextlib.suppress(*UNANSWERED):

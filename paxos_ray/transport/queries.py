@@ -27,9 +27,9 @@ _ResultOf = Callable[[Any, float], Any]
 class Query:
     """An in-flight query. See `Link.query`.
 
-    A deputy that does not act for the coordinator answers only the queries that reads and writes
-    depend on (see `AskDeputy`). For the others, a client that merely has a bad connection to the
-    coordinator keeps waiting for it.
+    A deputy that does not act for the coordinator answers only the queries that reads, writes and
+    the status depend on (see `AskDeputy`). For the others, a client that merely has a bad
+    connection to the coordinator keeps waiting for it.
     """
 
     def __init__(self, failover: Failover, query: str | Request[Any], *arguments: Any) -> None:

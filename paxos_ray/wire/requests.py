@@ -382,7 +382,8 @@ class AskDeputy(Request[Any], entry=DEPUTY_ENTRY):
 
     Unless the deputy is acting for a lost coordinator, it answers only what any relay can: `read`,
     and `progress` without arguments, whose callers need just the government and its live citizens.
-    The response to other queries is None.
+    It forwards a `survey` without digests and the requests that only read, if it can reach the
+    coordinator. The response to other queries is None.
     """
 
     method: str

@@ -169,7 +169,7 @@ class VirtualIsland:
         return await run_in(self._operator, wait)
 
     async def report(self, relay: str = COORDINATOR) -> IslandReport | None:
-        """Return a relay's report, or None from a deputy that is not acting."""
+        """Return a relay's report. A deputy that is not acting forwards the coordinator's."""
         if relay == COORDINATOR:
             return await self.call(relay, lambda peer: peer.survey.remote(False, 2.0))
         query = AskDeputy(method="survey", arguments=(False, 2.0))
