@@ -229,7 +229,9 @@ def _no_cluster(address: str, error: Exception, port_open: bool) -> NoCluster:
         )
     return NoCluster(
         f"no Ray cluster {where}: {reason}\n"
-        "Start one with `ray start --head`, or name one with --address or RAY_ADDRESS."
+        "Start one with `ray start --head`, or name one with --address or RAY_ADDRESS. If the head "
+        "of a running cluster is down, restart it with its original options instead, and stop "
+        "no other node."
     )
 
 

@@ -499,7 +499,7 @@ def _archive(url: str | None, citizens: Iterable[CitizenStatus]) -> ArchiveStatu
 
 def _nodes(report: IslandReport, citizens: tuple[CitizenStatus, ...]) -> tuple[NodeStatus, ...]:
     known = {node.id: node for node in report.nodes}
-    addresses = {citizen.node_id or "": citizen.address or "" for citizen in citizens}
+    addresses = {c.node_id or "": c.address or _joined_at(report, c.id) for c in citizens}
     voters = {c.id: c.node_id for c in citizens if c.seat != "constituent"}
     statuses = []
     for id in sorted({*known, *addresses}, key=lambda id: (addresses.get(id) is None, id)):
@@ -520,6 +520,12 @@ def _nodes(report: IslandReport, citizens: tuple[CitizenStatus, ...]) -> tuple[N
             )
         )
     return tuple(statuses)
+
+
+def _joined_at(report: IslandReport, id: str) -> str:
+    """Return the address of the node on which a citizen joined, or ""."""
+    government = report.progress.government
+    return "" if government is None else str(government.citizens[id].properties.get("address", ""))
 
 
 def _citizen(

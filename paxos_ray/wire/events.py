@@ -86,9 +86,9 @@ class IslandEvent:
     - `elected`, `handover`: A new leader took over, after a failure or as planned.
     - `pause`: Writes were delayed.
     - `quorum_lost`, `quorum_regained`, `disk`: Writes are waiting for a majority or for disk space,
-      or have resumed. If it turns out that only the coordinator was cut off and its deputy kept
-      serving, `quorum_lost` is corrected to a warning, `down` to `degraded`, and its `pause` to one
-      without `pause_s`.
+      or have resumed. If it turns out that only a relay was cut off and another kept serving, its
+      `quorum_lost` is corrected to a warning, `down` to `degraded`, `silent` to `info`, and `pause`
+      to one without `pause_s`.
     - `coordinator`, `deputy`: The coordinator restarted, or clients failed over to the deputy.
     - `deputy_lost`: A deputy stopped responding and is being replaced.
     - `node_lost`: A citizen's node left the cluster.

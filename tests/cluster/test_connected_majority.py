@@ -57,6 +57,7 @@ def assert_settles(nodes, user, name, citizens):
 
     until(lambda: len(actors()) == citizens + citizens // 2 + 1, actors)
     assert len(user.call(work.digests, name)) == 1
+    assert not user.call(work.events, name, "down"), "only the isolated relays saw an outage"
 
 
 def test_the_deputy_prepares_three_citizens_for_a_second_loss(nodes, user, name):
@@ -97,8 +98,9 @@ def test_the_government_settles_if_only_the_link_between_the_relays_fails(nodes,
     for writer in writers:
         writer.call(traffic.pauses_s, name, time.monotonic())
     until(lambda: "link_broken" in user.call(work.status, name).alarm_kinds)
-    status = user.call(work.status, name)
-    assert all(address(machine) in status.health_reason for machine in ends), status.health_reason
+    for caller in (user, *writers):
+        reason = caller.call(work.status, name).health_reason
+        assert all(address(machine) in reason for machine in ends), reason
     nodes.network.heal()
     time.sleep(LINK_S)
     assert user.call(work.government_number, name) - before <= MAX_GOVERNMENTS

@@ -3,15 +3,21 @@
 import asyncio
 
 import pytest
+from ray.exceptions import RayTaskError
 
 from paxos_ray.coordinator.health import alarms_in, health_of
 from paxos_ray.coordinator.membership import joining
+from paxos_ray.coordinator.relaying import quorum
 from paxos_ray.core.government import Citizen
 from paxos_ray.machines.level import Feature
+from paxos_ray.transport.peer import Peer
 from paxos_ray.wire.codec import seal
-from paxos_ray.wire.requests import AskDeputy, BriefDeputy
+from paxos_ray.wire.errors import NoQuorum, TimedOut
+from paxos_ray.wire.events import from_rows
+from paxos_ray.wire.requests import REQUEST, AskDeputy, BriefDeputy, ReadEvents
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, SECOND_DEPUTY
-from tests.virtual.cluster import HEALTH_CHECKS_S, Handle
+from paxos_ray.wire.signing import NO_SECRET
+from tests.virtual.cluster import HEAD, HEALTH_CHECKS_S, Handle
 from tests.virtual.faults import (
     assert_is_complete,
     keeps_serving,
@@ -410,6 +416,68 @@ def test_an_isolated_coordinator_does_not_claim_that_writes_paused():
         assert not any("head is down" in event.text for event in await island.events("alarm"))
 
     play(scenario, 3, 3)
+
+
+@pytest.mark.parametrize("seconds", [25.0, 2 * HEALTH_CHECKS_S])
+@pytest.mark.parametrize(("citizens", "delay_s"), [(3, 25.0), (5, 0.0)])
+def test_two_isolated_relays_leave_no_outage_on_record(citizens, delay_s, seconds):
+    async def scenario(island):
+        deputy = machines_by_role(island)["deputy"]
+        lost = cut(island, "coordinator")
+        await asyncio.sleep(delay_s)
+        island.network.cut(deputy)
+        await keeps_serving(island, ANY, [*lost, deputy], seconds=seconds)
+        await repair(island, citizens, ANY, [*lost, deputy])
+        assert not await island.events("down")
+        assert "error" not in [event.severity for event in await island.events("quorum_lost")]
+        assert max(event.pause_s or 0.0 for event in await island.events("pause")) < 6.0
+        assert not any("head is down" in event.text for event in await island.events("alarm"))
+
+    play(scenario, citizens, 5)
+
+
+def test_the_only_client_of_a_deputy_learns_that_there_is_no_majority(monkeypatch):
+    """Between that client's attempts, the deputy has no call, but must remember the outage."""
+    monkeypatch.setattr(quorum, "GRACE_S", quorum.RESTART_GRACE_S)  # as on a stored island
+
+    async def scenario(island):
+        for writer in island.writers.values():
+            writer.process.end()
+        for id in island.government.majority:
+            island.cluster.names[CITIZEN + id].process.freeze()
+        errors = []
+
+        async def retry_read():
+            deputy = Peer(Handle(island.cluster.names[DEPUTY].id), NO_SECRET)
+            for _ in range(3):
+                with pytest.raises(RayTaskError) as caught:
+                    await deputy.read.remote(seal([]))
+                errors.append(caught.value.cause)
+                await asyncio.sleep(1.5)
+
+        await run_in(island.cluster.start_process(HEAD), retry_read)
+        assert isinstance(errors[0], TimedOut) and isinstance(errors[-1], NoQuorum), errors
+
+    play(scenario, 3, 3)
+
+
+@pytest.mark.parametrize("role", ["deputy", "spare1"])
+def test_a_client_that_cannot_reach_the_coordinator_still_gets_its_report(role):
+    async def scenario(island):
+        machines = machines_by_role(island)
+        island.block(machines[role], machines["coordinator"])
+        await keeps_serving(island, ANY)
+        writer = island.writers[machines[role]]
+
+        def ask(*query):
+            return run_in(writer.process, lambda: writer.client.link.ask_deputy(*query, limit_s=5))
+
+        report, expected = await ask("survey", False, 2.0), await island.report()
+        assert (report.node, report.broken_links) == (expected.node, expected.broken_links)
+        assert from_rows(await ask(REQUEST, *ReadEvents().plain()))
+        assert await ask("survey", True, 2.0) is None, "digests are too expensive to repeat"
+
+    play(scenario, 3, 4)
 
 
 def test_a_pause_without_any_relay_is_recorded_once():

@@ -22,6 +22,7 @@ from paxos_ray.coordinator.membership.nodes import HEAD_TIMEOUT_S, Nodes
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.relaying import quorum
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.core.government import Citizen
 from paxos_ray.durable.activity import STALL_S
 from paxos_ray.island.status import status_from_report
 from paxos_ray.transport import hosts as host_peers
@@ -110,13 +111,24 @@ def test_no_node_is_safe_to_remove_without_the_head():
 def test_a_host_that_could_not_be_asked_is_not_silent(monkeypatch):
     clock, tracker = Mock(return_value=0), SimpleNamespace(head_up_s=0.0)
     monkeypatch.setattr(hosts, "time", Mock(monotonic=clock))
-    supervisor = hosts.HostSupervisor(Mock(), Mock(nodes=tracker))
+    supervisor = hosts.HostSupervisor(Mock(majority_s=1000), Mock(nodes=tracker))
     supervisor._answered_at["never asked"] = 0
     supervisor._note_answer("blocked", ())
     clock.return_value = 100
     assert supervisor.silent_hosts() == {"blocked": 100}
     tracker.head_up_s = STALL_S
     assert supervisor.silent_hosts() == {"blocked": 100, "never asked": STALL_S}
+
+
+def test_a_host_is_not_silent_while_its_relay_is_cut_off(monkeypatch):
+    clock, router = Mock(return_value=0), Mock(majority_s=0.5)
+    monkeypatch.setattr(hosts, "time", Mock(monotonic=clock))
+    supervisor = hosts.HostSupervisor(router, Mock())
+    supervisor._note_answer("healthy", ())
+    clock.return_value = 100
+    assert supervisor.silent_hosts() == {}
+    router.majority_s = STALL_S
+    assert supervisor.silent_hosts() == {"healthy": STALL_S}
 
 
 def test_a_deputy_watches_the_hosts_that_it_was_briefed_on_without_the_head(monkeypatch):
@@ -237,6 +249,16 @@ def test_dead_and_silent_voters_are_told_apart():
     drawn = {each.id: each for node in nodes_of(status, [], [], 0.0) for each in node.members}
     assert [drawn[id].state for id in "abc"] == ["serving", "died", "silent"]
     assert "c is dead" in status_from_report("shop", with_dead("ab", "c")).health_reason
+
+
+def test_the_status_names_the_machine_of_a_dead_voter():
+    given = with_dead("a", "bc")
+    government = given.progress.government
+    lost = Citizen(id="b", properties={"node": "gone", "address": "10.0.0.7"}, cookie="b")
+    government = government.model_copy(update={"citizens": {**government.citizens, "b": lost}})
+    given = replace(given, progress=replace(given.progress, government=government))
+    status = status_from_report("shop", given)
+    assert cells_of(status.citizens[1], status)[2:4] == ("dead", "10.0.0.7")
 
 
 def test_a_restarted_coordinator_counts_only_the_citizens_that_ray_has_answered_for():

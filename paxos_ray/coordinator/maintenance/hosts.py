@@ -136,9 +136,12 @@ class HostSupervisor:
         self._changed.set()
 
     def silent_hosts(self) -> dict[str, float]:
-        """Return the hosts that are alive but long unresponsive, with the seconds for each."""
-        now = time.monotonic()
-        silences = {id: now - at for id, at in self._answered_at.items()}
+        """Return the hosts that are alive but long unresponsive, with the seconds for each.
+
+        Time without a majority does not count, because this relay may have been cut off.
+        """
+        now, majority_s = time.monotonic(), self._router.majority_s
+        silences = {id: min(now - at, majority_s) for id, at in self._answered_at.items()}
         for id in silences.keys() - self.activity.keys():  # the first call may need Ray's head
             silences[id] = min(silences[id], self._nodes.head_up_s)
         return {id: silent_s for id, silent_s in silences.items() if silent_s >= STALL_S}

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from ray.exceptions import RayError
 from typing_extensions import override
@@ -21,6 +22,7 @@ from paxos_ray.wire.events import (
     START,
     IslandEvent,
     Mark,
+    Severity,
     from_rows,
     to_rows,
 )
@@ -63,6 +65,7 @@ class EventLog(EventRecorder):
         self._contacts: dict[Member, _ExchangeState] = {}
         self._postponed: list[IslandEvent] | None = None
         self._closed = False
+        self._observer = isolation.new_observer()
 
     def include_past(self) -> None:
         """Have a deputy fetch earlier events too, because it now reports them."""
@@ -82,6 +85,10 @@ class EventLog(EventRecorder):
         postponed, self._postponed = self._postponed or [], None
         for event in postponed:
             self.publish(event)
+
+    @override
+    def record(self, kind: str, severity: Severity, text: str, **fields: Any) -> None:
+        super().record(kind, severity, text, **{"id": isolation.event_id(self._observer), **fields})
 
     @override
     def publish(self, event: IslandEvent) -> None:

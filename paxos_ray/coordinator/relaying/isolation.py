@@ -1,80 +1,145 @@
-"""Corrects the events of a coordinator that mistook its own isolation for an outage.
+"""Corrects the events of a relay that mistook its own isolation for an outage.
 
-A coordinator that reaches no majority cannot tell whether the voters have failed or it has been cut
-off from them. It records an outage, because an operator needs to know immediately. The truth
-emerges when the partition heals and the deputy's events arrive: a deputy publishes its `deputy`
-event only if it finds a majority.
+A relay that reaches no majority cannot tell whether the voters have failed or it has been cut off
+from them. It records an outage, because an operator needs to know immediately. The truth emerges
+when the partition heals and the other relays' events arrive. Each event's ID names the relay that
+recorded it, and some events prove that this relay had a majority at the time.
 
 A correction has the original's ID and a slightly earlier time, so it replaces the original in every
-copy of the events. Any coordinator can make it, since Ray may stop the one that was isolated.
+copy of the events. Any relay can make it, since Ray may stop the one that was isolated.
 """
 
 from __future__ import annotations
 
+import math
+import uuid
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos_ray.wire.events import UNREACHABLE_HEAD, IslandEvent, duration
 
 COORDINATOR_VIEW = "coordinator"
 """The subject of a coordinator's `quorum_lost`, `quorum_regained` and `pause` events."""
 
+_OBSERVER_LENGTH = 12  # of the 32 hex digits in an event's ID
 _MARGIN_S = 2.0  # relays notice the same change at different times, and by different clocks
+_TAKEOVER_S = 20.0  # another relay takes over within this time if it has a majority
 _EARLIER_S = 0.001
 
-_CUT_OFF = "The coordinator was cut off from a majority of the voters."
-_SERVED = "Its deputy could still reach them and kept serving the clients on their side."
-_NO_HEAD = "The isolated coordinator could not reach the Ray head either."
-_CORRECTED: dict[str, dict[str, Any]] = {
-    "quorum_lost": {"text": f"{_CUT_OFF} {_SERVED}", "title": _CUT_OFF, "detail": _SERVED},
-    "down": {"kind": "degraded", "text": f"The island is degraded. {_CUT_OFF}"},
-}
+_PROOFS = frozenset({"deputy", "deputy_lost"})
+"""The kinds of events that show a majority, unless their relay has recorded an outage too."""
 
-RELEVANT_KINDS = frozenset({*_CORRECTED, "quorum_regained", "deputy", "pause"})
+RELEVANT_KINDS = frozenset(
+    {*_PROOFS, "quorum_lost", "quorum_regained", "down", "pause", "silent", "died", "left", "alarm"}
+)
 """The kinds of events whose arrival can lead to a correction."""
 
 
+class _Outage(NamedTuple):
+    """A period in which one relay reached no majority."""
+
+    observer: str
+    lost: IslandEvent
+    until: float  # infinite if the relay never recorded the end
+
+    def overlaps(self, since: float, until: float) -> bool:
+        return self.lost.time - _MARGIN_S <= until and since <= self.until
+
+
+def new_observer() -> str:
+    """Return an ID for a relay, to pass to `event_id`."""
+    return uuid.uuid4().hex[:_OBSERVER_LENGTH]
+
+
+def event_id(observer: str) -> str:
+    """Return a new event ID that names the relay that records the event."""
+    return observer + uuid.uuid4().hex[_OBSERVER_LENGTH:]
+
+
+def _observer_of(event: IslandEvent) -> str:
+    return event.id[:_OBSERVER_LENGTH]
+
+
 def corrections(events: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
-    """Yield replacements for the refuted outages in `events`, which are in chronological order."""
-    lost = None
+    """Yield replacements for the refuted events in `events`, which are in chronological order."""
+    unrefuted = sorted(_outages(events), key=lambda outage: outage.lost.time)
+    for outage in unrefuted[::-1]:  # the relay that took over may have been cut off later
+        if outage.lost.severity != "error" or _is_refuted(outage, events, unrefuted):
+            unrefuted.remove(outage)
+            for event in events:
+                if _observer_of(event) == outage.observer:
+                    yield from _changed(event, _true_fields(event, outage))
+    left: set[str | None] = set()
     for event in events:
-        if event.subject == COORDINATOR_VIEW and event.kind == "quorum_lost":
-            lost = event
-        elif event.subject == COORDINATOR_VIEW and event.kind == "quorum_regained" and lost:
-            period = [each for each in events if lost.time - _MARGIN_S <= each.time <= event.time]
-            if _deputy_had_majority(period, event.time):
-                yield from _corrected(period[period.index(lost) :])
-                yield from _corrected_pauses(events, lost.time, event.time)
-            lost = None
+        if event.kind == "left":
+            left.add(event.citizen)
+        elif event.kind in ("silent", "died") and event.citizen in left:
+            # Another relay had yet to learn that the citizen was removed on purpose.
+            effect = "stopped responding" if event.kind == "silent" else "exited"
+            text = f"Replica {event.citizen} {effect} after leaving the island."
+            yield from _changed(event, {"severity": "info", "text": text})
 
 
-def _deputy_had_majority(period: Sequence[IslandEvent], until: float) -> bool:
-    """Return whether the deputy found a majority well before `until` and never lost it."""
-    has_served = any(event.kind == "deputy" and event.time < until - _MARGIN_S for event in period)
-    return has_served and sum(event.kind == "quorum_lost" for event in period) == 1
-
-
-def _corrected_pauses(
-    events: Sequence[IslandEvent], since: float, until: float
-) -> Iterator[IslandEvent]:
-    """Yield replacements for the coordinator's pauses that overlap the time of its isolation."""
+def _outages(events: Sequence[IslandEvent]) -> list[_Outage]:
+    by_observer: dict[str, list[_Outage]] = defaultdict(list)
     for event in events:
-        if event.kind == "pause" and event.subject == COORDINATOR_VIEW and event.pause_s:
-            if event.time - event.pause_s < until - _MARGIN_S and event.time > since:
-                title = "Writes continued through the deputy."
-                text = (
-                    f"{title} Only those that could reach nothing but the isolated coordinator "
-                    f"waited, for {duration(event.pause_s)}."
-                )
-                earlier = event.time - _EARLIER_S
-                yield replace(event, time=earlier, text=text, title=title, pause_s=None)
+        observer = _observer_of(event)
+        if event.kind == "quorum_lost":
+            by_observer[observer].append(_Outage(observer, event, math.inf))
+        elif event.kind == "quorum_regained" and (own := by_observer[observer]):
+            own[-1] = own[-1]._replace(until=min(own[-1].until, event.time))
+    return [outage for own in by_observer.values() for outage in own]
 
 
-def _corrected(period: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
-    for event in period:
-        if event.severity == "error" and event.kind in _CORRECTED:
-            earlier = event.time - _EARLIER_S
-            yield replace(event, time=earlier, severity="warning", **_CORRECTED[event.kind])
-        elif event.subject == UNREACHABLE_HEAD and event.kind == "alarm" and event.text != _NO_HEAD:
-            yield replace(event, time=event.time - _EARLIER_S, text=_NO_HEAD, detail=_NO_HEAD)
+def _is_refuted(outage: _Outage, events: Sequence[IslandEvent], outages: Sequence[_Outage]) -> bool:
+    """Return whether another relay had a majority throughout an outage, and none of `outages`."""
+    began = outage.lost.time
+    latest = min(outage.until - _MARGIN_S, began + _TAKEOVER_S)
+    for event in events:
+        if event.kind in _PROOFS and began - _MARGIN_S <= event.time < latest:
+            own = (each for each in outages if each.observer == _observer_of(event))
+            if not any(each.overlaps(began, outage.until) for each in own):
+                return True
+    return False
+
+
+def _true_fields(event: IslandEvent, outage: _Outage) -> dict[str, Any]:
+    """Return the fields to change in an event from the relay that saw this refuted outage."""
+    is_coordinator = outage.lost.subject == COORDINATOR_VIEW
+    relay, other = ("coordinator", "the deputy") if is_coordinator else ("deputy", "another relay")
+    cut_off = f"The {relay} was cut off from a majority of the voters."
+    if event.kind == "pause" and event.pause_s:
+        if event.time < outage.lost.time or event.time - event.pause_s >= outage.until - _MARGIN_S:
+            return {}
+        title = f"Writes continued through {other}."
+        text = (
+            f"{title} Only those that could reach nothing but the isolated {relay} waited, for "
+            f"{duration(event.pause_s)}."
+        )
+        return {"text": text, "title": title, "pause_s": None}
+    if not outage.overlaps(event.time, event.time):
+        return {}
+    if event.id == outage.lost.id:
+        served = f"{other.capitalize()} could still reach them and kept serving their clients."
+        text = f"{cut_off} {served}"
+        return {"severity": "warning", "text": text, "title": cut_off, "detail": served}
+    if event.kind == "down":
+        text = f"The island is degraded. {cut_off}"
+        return {"kind": "degraded", "severity": "warning", "text": text}
+    if event.kind == "silent":
+        text = f"The isolated {relay} could not reach replica {event.citizen}."
+        return {"severity": "info", "text": text}
+    if event.kind == "alarm":
+        text = f"The isolated {relay} raised an alarm about {event.subject}."
+        if event.subject == UNREACHABLE_HEAD:
+            text = f"The isolated {relay} could not reach the Ray head either."
+        return {"text": text, "detail": text}
+    return {}
+
+
+def _changed(event: IslandEvent, fields: dict[str, Any]) -> Iterator[IslandEvent]:
+    """Yield a replacement for an event, unless it already has these fields."""
+    if replace(event, **fields) != event:
+        yield replace(event, time=event.time - _EARLIER_S, **fields)

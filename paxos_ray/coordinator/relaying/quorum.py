@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Collection, Mapping
 
 from ray.exceptions import RayError
@@ -31,6 +32,8 @@ class Quorum:
         self._settings = settings
         self._grace_s = GRACE_S if settings.storage is None else RESTART_GRACE_S
         self._lacking_since: float | None = None
+        self.lacked_at = -math.inf
+        """When `check` last found no majority."""
 
     def missing_s(self, now: float) -> float:
         """Return how long a majority has been missing, as of the last `check`."""
@@ -53,6 +56,7 @@ class Quorum:
         if government is None or 2 * len(missing) < len(government.parliament):
             self._lacking_since = None
             return None
+        self.lacked_at = now
         if self._lacking_since is None:
             self._lacking_since = now
         if now - self._lacking_since < self._grace_s:

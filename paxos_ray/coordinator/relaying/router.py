@@ -183,6 +183,11 @@ class Router:
         nodes = {member.node for member in self.members.values()}
         return len(nodes) > 1 and self._quorum.missing_s(self._loop.time()) >= GRACE_S
 
+    @property
+    def majority_s(self) -> float:
+        """How long this relay has reached a majority without interruption."""
+        return self._loop.time() - self._quorum.lacked_at
+
     def _on_leader_lost(self) -> None:
         """Briefly hold all calls, because the leader is unresponsive or no longer leads."""
         if self._ready:

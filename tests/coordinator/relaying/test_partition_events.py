@@ -11,6 +11,7 @@ from ray.exceptions import ActorDiedError, RayTaskError
 
 from paxos_ray import IslandEvent
 from paxos_ray.coordinator.relaying.event_log import EventLog
+from paxos_ray.coordinator.relaying.isolation import event_id, new_observer
 from paxos_ray.coordinator.relaying.leader_queue import LeaderQueue
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.narrator import Narrator
@@ -46,8 +47,15 @@ def outage_seen_by(relay: str, monkeypatch) -> EventLog:
     return asyncio.run(run())
 
 
-def deputy_served(at: float) -> IslandEvent:
-    return IslandEvent(at, "deputy", "warning", "Clients turned to the deputy.")
+DEPUTY, SECOND = new_observer(), new_observer()
+
+
+def deputy_served(at: float, deputy: str = DEPUTY) -> IslandEvent:
+    return IslandEvent(at, "deputy", "warning", "Clients failed over.", id=event_id(deputy))
+
+
+def deputy_lacked_majority(at: float) -> IslandEvent:
+    return IslandEvent(at, "quorum_lost", "error", "There is no majority.", id=event_id(DEPUTY))
 
 
 @pytest.mark.parametrize("is_successor", [False, True])
@@ -78,8 +86,9 @@ def test_an_isolated_coordinator_s_outage_is_corrected_in_every_copy(is_successo
         ("coordinator", []),
         ("coordinator", [deputy_served(50.0)]),
         ("coordinator", [deputy_served(129.9)]),  # the voters were already back
-        ("coordinator", [deputy_served(99.7), IslandEvent(105.0, "quorum_lost", "error", "Too.")]),
-        ("deputy", [deputy_served(99.7)]),
+        ("coordinator", [deputy_served(99.7), deputy_lacked_majority(105.0)]),
+        ("coordinator", [deputy_lacked_majority(99.5), deputy_served(101.0)]),
+        ("deputy", []),
     ],
 )
 def test_a_real_outage_stays_on_record(relay, others, monkeypatch):
@@ -87,6 +96,49 @@ def test_a_real_outage_stays_on_record(relay, others, monkeypatch):
     claims = log.known.events
     log.merge(others)
     assert {*claims} <= {*log.known.events}
+
+
+def test_a_deputy_does_not_refute_its_own_outage(monkeypatch):
+    log = outage_seen_by("deputy", monkeypatch)
+    claims = log.known.events
+    monkeypatch.setattr(time, "time", lambda: 101.0)
+    log.record("deputy", "warning", "The deputy now supervises the hosts.")
+    assert {*claims} <= {*log.known.events}
+
+
+def test_outages_are_corrected_even_if_their_relays_never_saw_the_end(monkeypatch):
+    """The coordinator and then its deputy were cut off, and Ray stopped both."""
+    claims = [e for e in outage_seen_by("coordinator", monkeypatch).known.events if e.time < 130]
+    claims += [deputy_served(99.7), deputy_lacked_majority(125.0), deputy_served(126.0, SECOND)]
+    log = EventLog("shop", Settings(), {})
+    log.merge(claims)
+    assert {event.id for event in log.known.events} == {event.id for event in claims}
+    assert "error" not in [event.severity for event in log.known.events]
+    assert not any("stopped responding" in event.text for event in log.known.events)
+
+
+def test_a_citizen_that_has_left_is_not_reported_as_lost():
+    """A relay can see the process exit before it learns of the planned removal."""
+    log = EventLog("shop", Settings(), {})
+    kinds = [("died", "warning", "b"), ("left", "info", "a"), ("silent", "warning", "a")]
+    log.merge(IslandEvent(at, kind, how, "", id) for at, (kind, how, id) in enumerate(kinds))
+    assert [event.severity for event in log.known.events] == ["warning", "info", "info"]
+
+
+def test_a_new_relay_says_where_a_file_is_missing():
+    """It does not know the citizen's own node yet, and a lost disk would call for a recovery."""
+    traceback = "Traceback (…):\npaxos_ray.StorageError: /data/c.citizen: there is no such file"
+    failure = RayTaskError("__init__", traceback, OSError(), "ray::Citizen", 7, "10.0.0.11")
+
+    async def run() -> None:
+        router = Router("shop", Settings(storage="/data"))
+        router.failure_handler.on_death(Member("c", Silent()), ActorDiedError(failure))
+        router.narrator.on_government(government("ab", "c"))
+        (died,) = router.events.known.events
+        assert "tried the node at 10.0.0.11" in died.text
+        router.close()
+
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize(("address", "is_its_disk"), [("10.0.0.1", True), ("10.0.0.11", False)])
