@@ -20,7 +20,7 @@ from tests.support.soon import SOON_S
 
 
 def router(**methods):
-    return Mock(**{"ask": AsyncMock(), "government": None, **methods})
+    return Mock(**{"ask": AsyncMock(), "government": None, "majority_s": math.inf, **methods})
 
 
 def test_a_supervisor_that_was_cut_off_does_not_blame_its_hosts(monkeypatch):
@@ -159,7 +159,7 @@ def test_only_a_new_or_released_group_is_starting(monkeypatch: pytest.MonkeyPatc
 
 def test_a_host_is_silent_until_it_responds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hosts, "time", Mock(monotonic=Mock(side_effect=[0, 40, 41, 42])))
-    supervisor = hosts.HostSupervisor(Mock(), Mock())
+    supervisor = hosts.HostSupervisor(router(), Mock())
     for silent in ({"h-1": 40}, {}):
         supervisor._note_answer("h-1", None)
         assert supervisor.silent_hosts() == silent
