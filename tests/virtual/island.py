@@ -198,6 +198,9 @@ def play(
     loop, errors = ProcessLoop(), []
 
     def on_error(_: object, context: dict[str, Any]) -> None:
+        process = getattr(context.get("task"), "process", None)
+        if process and process.has_ended:  # the garbage collector has found one of its tasks
+            return
         if not isinstance(context.get("exception"), ProcessExit):
             errors.append(context.get("exception") or AssertionError(context["message"]))
 

@@ -85,8 +85,14 @@ class ProcessLoop(SimulatedLoop):
         super().__init__()
         members = {"__hash__": self.stable_hash()}
         self._future = type("Future", (asyncio.Future,), members)
-        task = type("Task", (asyncio.Task,), members)
-        self.set_task_factory(lambda loop, work, **options: task(work, loop=loop, **options))
+        task_class = type("Task", (asyncio.Task,), members)
+
+        def create_task(loop: Any, work: Any, **options: Any) -> Any:
+            task = task_class(work, loop=loop, **options)
+            task.process = current.get()
+            return task
+
+        self.set_task_factory(create_task)
 
     def stable_hash(self) -> Callable[[Any], int]:
         """Return a `__hash__` that ignores memory addresses, so that sets keep their order."""
