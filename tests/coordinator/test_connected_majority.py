@@ -23,6 +23,7 @@ VOTERS = {
     3: ("coordinator", "deputy", "voter1"),
     5: ("coordinator", "deputy", "second", "voter1", "voter2"),
 }
+RELAYS = "coordinator", "deputy", "second"
 OTHERS = "spare1", "head"
 
 PER_LOSS = 8
@@ -30,6 +31,9 @@ PER_LOSS = 8
 
 PER_LINK = 4
 """The most elections that a broken link causes."""
+
+LATE_DEPARTURE = 2
+"""The leader may hear from a replaced voter through a deputy, and demote and remove it late."""
 
 
 def cases(citizens, choices):
@@ -102,7 +106,9 @@ def test_a_broken_link(citizens, link):
         island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
         # The coordinator replaces a voter that it cannot reach, because there is a spare node.
         await keeps_serving(island, PER_LINK + PER_LOSS, seconds=30.0)
-        await keeps_serving(island, 0, seconds=STEADY_S)
-        await repair(island, citizens, PER_LOSS)
+        await keeps_serving(island, LATE_DEPARTURE, seconds=STEADY_S)
+        # Between relays, each end's voter is lost to the other relay until TCP resends.
+        ends_lost = 2 if {sender, receiver} <= {*RELAYS} else 1
+        await repair(island, citizens, ends_lost * PER_LOSS)
 
     play(scenario, citizens, citizens + 1)

@@ -6,7 +6,7 @@ import pytest
 from ray.exceptions import RayTaskError
 
 from paxos_ray.coordinator.health import alarms_in, health_of
-from paxos_ray.coordinator.membership import joining
+from paxos_ray.coordinator.membership import joining, launches
 from paxos_ray.coordinator.relaying import quorum
 from paxos_ray.core.government import Citizen
 from paxos_ray.machines.level import Feature
@@ -379,6 +379,26 @@ def test_a_broken_link_is_named_instead_of_the_replica_behind_it():
         await repair(island, 3, ANY)
 
     play(scenario, 3, 3)
+
+
+def test_no_citizen_moves_while_the_coordinators_node_must_be_avoided(monkeypatch):
+    launch, moves = launches.Launches.launch, set()
+
+    async def record(self, missing, leaving, move):
+        if missing > 0 and move is launches.Move.OPTIONAL:
+            moves.add("early" if self._router.links.separates_relays else "after the repair")
+        return await launch(self, missing, leaving, move)
+
+    async def scenario(island):
+        machines = machines_by_role(island)
+        island.block(machines["coordinator"], machines["deputy"])
+        await keeps_serving(island, ANY, seconds=38.0)
+        await repair(island, 5, ANY)
+
+    monkeypatch.setattr(launches.Launches, "launch", record)
+    for seed in (1, 2, 3):
+        play(scenario, 5, 6, seed)
+    assert moves == {"after the repair"}
 
 
 def test_a_lost_node_is_not_mistaken_for_a_broken_link():

@@ -441,7 +441,9 @@ class Membership:
         if not self.may_move():
             return None
         without = {*self.disks.too_small(), *self.disks.alarmed}
-        misplaced = self._next_to_evacuate(homes, without) or self.nodes.move(homes, without, seats)
+        misplaced = self._next_to_evacuate(homes, without)
+        if misplaced is None and not self._router.links.separates_relays:  # see `Launches.launch`
+            misplaced = self.nodes.move(homes, without, seats)
         return misplaced if self._can_leave(misplaced) else None
 
     def _next_to_evacuate(self, homes: dict[str, str], without: set[str]) -> str | None:
