@@ -26,12 +26,12 @@ LIMIT_S = 60.0
 @pytest.fixture(autouse=True)
 def nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are no nodes, no restarts, and no pauses between sweeps."""
-    context = SimpleNamespace(was_current_actor_reconstructed=False, current_actor=None)
-    monkeypatch.setattr("ray.get_runtime_context", lambda: context)
-    nowhere = SimpleNamespace(
-        run=forever, here="", all=[], refresh=AsyncMock(), choose=lambda *_: None
+    context = SimpleNamespace(
+        was_current_actor_reconstructed=False, current_actor=None, get_node_id=lambda: ""
     )
-    monkeypatch.setattr(membership_module, "Nodes", lambda *_: nowhere)
+    monkeypatch.setattr("ray.get_runtime_context", lambda: context)
+    monkeypatch.setattr(membership_module.Nodes, "run", forever)
+    monkeypatch.setattr(membership_module.Nodes, "refresh", AsyncMock())
     for module in (coordinator_module, deputy_module, deputies_module):
         monkeypatch.setattr(module, "SWEEP_INTERVAL_S", 0.0)
 
