@@ -45,21 +45,22 @@ _ALARM = (
 class ActingCoordinator:
     """Acts for a lost coordinator, through the deputy's `relay`, until `close` is called.
 
-    `name` is the deputy's actor name. `suspects` are the hosts that have just ignored a probe.
-    `appoint` starts the other deputy.
+    `name` is the deputy's actor name. `hosts` are those in its last briefing, and the `suspects`
+    among them have just ignored a probe. `appoint` starts the other deputy.
     """
 
     def __init__(
         self,
         relay: Relay,
         name: str,
+        hosts: Mapping[str, RayAddress],
         suspects: Mapping[str, RayAddress],
         appoint: Callable[..., Any],
     ) -> None:
         self._relay = relay
         self._deputies = Deputies(relay.router, relay.membership, appoint)
         self._router = router = relay.router
-        self._hosts = HostSupervisor(router, relay.membership, suspects)
+        self._hosts = HostSupervisor(router, relay.membership, suspects, hosts)
         self._values = LargeValueRepair(router)
         self._requests = requests.Handlers(
             requests.ReadLimits.handler(lambda _: router.settings.limits),

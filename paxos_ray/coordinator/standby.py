@@ -153,8 +153,9 @@ class Standby:
                     suspects = {}  # they are the other deputy's job, and soon outdated
                 elif self._acting is None:
                     self.is_active = True
+                    hosts = self._watch.briefing["hosts"]
                     self._acting = module.ActingCoordinator(
-                        self._wake(), self._name, suspects, self._appoint
+                        self._wake(), self._name, hosts, suspects, self._appoint
                     )
                 await asyncio.sleep(interval_s)
         finally:

@@ -94,16 +94,21 @@ _BEFORE_RECOVERY = "it was started before the recovery"
 class HostSupervisor:
     """Keeps the hosts of all durable actor groups running.
 
-    `suspects` holds the addresses of hosts that have just ignored a probe, by ID. If they ignore
-    another, they are removed without the help of Ray's control service.
+    `addresses` are those of the hosts that another relay knew, by ID. These hosts can be removed
+    without the help of Ray's control service. The `suspects` among them have just ignored a probe,
+    and are removed if they ignore another.
     """
 
     def __init__(
-        self, router: Router, membership: Membership, suspects: Mapping[str, RayAddress] = {}
+        self,
+        router: Router,
+        membership: Membership,
+        suspects: Mapping[str, RayAddress] = {},
+        addresses: Mapping[str, RayAddress] = {},
     ) -> None:
         self._suspects = dict(suspects)
         self._probes = HostProbes(router)
-        self.addresses: dict[str, RayAddress] = {}
+        self.addresses = dict(addresses)
         """The gRPC address of each host that has introduced itself, by ID."""
         self._router = router
         self._membership = membership
@@ -322,13 +327,14 @@ class HostSupervisor:
             make_room = Deadline(NO_ROOM_S)
             while not (await asyncio.wait([introducing], timeout=INTRODUCTION_TIMEOUT_S))[0]:
                 has_joined = id in self._joined
-                record = await actor_record(actor)
-                if has_joined and await self._is_lost(name, id, record.address):
-                    self._events.on_lost(name, id, SILENT)
+                if has_joined:
+                    address = self.addresses.get(id) or (await actor_record(actor)).address
+                    if await self._is_lost(name, id, address):
+                        self._events.on_lost(name, id, SILENT)
+                        return None
+                elif await self._is_stranded(name, (await actor_record(actor)).node):
                     return None
-                if not has_joined and await self._is_stranded(name, record.node):
-                    return None
-                if not has_joined and make_room.expired:
+                elif make_room.expired:
                     await self._make_room(name, id, actor)
                     make_room = Deadline(NO_ROOM_S)
             introduction: HostIntroduction = introducing.result()

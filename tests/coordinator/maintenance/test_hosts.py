@@ -46,6 +46,25 @@ def test_a_suspect_is_removed_without_rays_control_service(monkeypatch):
     ask.assert_called_once_with(("carts", "actors.remove", ("h-1", None)))
 
 
+def test_a_briefed_host_is_removed_without_rays_control_service_after_a_failed_attempt(monkeypatch):
+    dead = SimpleNamespace(introduce=SimpleNamespace(remote=asyncio.Future), close=lambda: None)
+    monkeypatch.setattr(hosts, "HostPeer", lambda *_: dead)
+    monkeypatch.setattr(hosts, "HostEvents", Mock())
+    monkeypatch.setattr(hosts, "relayed_hosts", Mock())
+    monkeypatch.setattr(hosts, "INTRODUCTION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(hosts, "POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr(hosts, "actor_record", AsyncMock(side_effect=OSError("the head is down")))
+    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=False))
+    electing = router(ask=AsyncMock(side_effect=[TimeoutError, None]))
+    electing.links.ask_voters = AsyncMock(return_value=Verdict.LOST)
+    briefed = {"h-1": ("host", 1)}
+    supervisor = hosts.HostSupervisor(electing, Mock(), suspects=briefed, addresses=briefed)
+    supervisor._joined, supervisor._ask = {"h-1"}, AsyncMock()
+    for _ in range(2):
+        asyncio.run(supervisor._keep("carts", "h-1", 1, has_joined=True))
+    supervisor._ask.assert_called_once_with(("carts", "actors.remove", ("h-1", None)))
+
+
 @pytest.mark.parametrize(
     ("nodes", "verdict", "stays"),
     [("a", Verdict.REACHABLE, True), ("a", Verdict.LOST, False), ("ab", Verdict.REACHABLE, False)],
