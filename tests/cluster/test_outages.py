@@ -10,10 +10,14 @@ import time
 from functools import partial
 
 import pytest
+import ray
 
 import paxos_ray
 from paxos_ray.durable.activity import STALL_S
-from paxos_ray.wire.settings import COORDINATOR, DEPUTY
+from paxos_ray.transport import registry
+from paxos_ray.transport.ray_calls import actors_of
+from paxos_ray.transport.ray_internals import actor_id
+from paxos_ray.wire.settings import COORDINATOR, DEPUTY, HOST
 from tests.cluster import commands, storage, traffic, work
 from tests.cluster.conftest import MUST
 from tests.cluster.network import address
@@ -42,6 +46,21 @@ def await_status(client, name, condition):
     )
 
 
+def known_deputies(_):
+    deputies = (client.link.failover.deputy for client in registry._clients.values())
+    return {actor_id(deputy) for deputy in deputies if deputy is not None}
+
+
+def unprepared(name):
+    """Return the processes that would still need the head to find the deputy."""
+    deputy = actors_of(name, DEPUTY).get("")
+    if deputy is None:  # it is moving to a better node
+        return [DEPUTY]
+    actors = {**actors_of(name, HOST), DEPUTY: deputy}
+    known = {key: ray.get(each.__ray_call__.remote(known_deputies)) for key, each in actors.items()}
+    return [key for key in known if known[key] != {actor_id(deputy)}]
+
+
 @pytest.mark.parametrize("loses_coordinator", [False, True])
 def test_the_status_blames_the_head_and_not_the_hosts(nodes, user, name, loses_coordinator):
     if not storage.installed() and not os.environ.get(MUST):
@@ -55,6 +74,7 @@ def test_the_status_blames_the_head_and_not_the_hosts(nodes, user, name, loses_c
     client = nodes.client(deputy)
     client.call(work.await_deputy, name)
     client.call(traffic.begin, name)
+    until(lambda: not client.call(unprepared, name), lambda: client.call(unprepared, name))
     assert client.call(status, name).health == "healthy"
 
     nodes.kill(HEAD)

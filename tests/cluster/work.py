@@ -7,7 +7,7 @@ import socket
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import ray
@@ -16,6 +16,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import paxos_ray
 from paxos_ray import IslandEvent, IslandStatus, StoredIsland
+from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.requests import ReportDeputy
@@ -164,9 +165,11 @@ def await_deputy(name: str, deputy_name: str = DEPUTY) -> None:
 
     def knows_all() -> bool:
         deputy = link.failover.deputies.get(deputy_name)
-        return deputy is not None and ids <= set(
-            deputy.request(ReportDeputy()).get(SOON_S).citizens
-        )
+        if deputy is not None:
+            with suppress(ProcessEnded):  # it is moving to a better node
+                return ids <= set(deputy.request(ReportDeputy()).get(SOON_S).citizens)
+        link.failover.look_for_deputy()
+        return False
 
     until(knows_all)
 
