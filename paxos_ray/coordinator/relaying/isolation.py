@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 import uuid
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -83,10 +83,12 @@ def corrections(events: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
 
 
 def _outages(events: Sequence[IslandEvent]) -> list[_Outage]:
+    """Return the outages whose relay is known. Before 0.18, no two IDs shared an observer."""
     by_observer: dict[str, list[_Outage]] = defaultdict(list)
+    counts = Counter(map(_observer_of, events))
     for event in events:
         observer = _observer_of(event)
-        if event.kind == "quorum_lost":
+        if event.kind == "quorum_lost" and counts[observer] > 1:
             by_observer[observer].append(_Outage(observer, event, math.inf))
         elif event.kind == "quorum_regained" and (own := by_observer[observer]):
             own[-1] = own[-1]._replace(until=min(own[-1].until, event.time))
@@ -94,7 +96,7 @@ def _outages(events: Sequence[IslandEvent]) -> list[_Outage]:
 
 
 def _is_refuted(outage: _Outage, events: Sequence[IslandEvent], outages: Sequence[_Outage]) -> bool:
-    """Return whether another relay had a majority throughout an outage, and none of `outages`."""
+    """Return whether another relay took over during an outage, and was not in `outages` then."""
     began = outage.lost.time
     latest = min(outage.until - _MARGIN_S, began + _TAKEOVER_S)
     for event in events:
