@@ -107,6 +107,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--shuffle", type=int, metavar="SEED", help="run the test files in a random order"
     )
     parser.addoption(
+        "--jitter", type=int, metavar="SEED", help="pause event loops and threads at random"
+    )
+    parser.addoption(
         "--embedded", action="store_true", help="replace test islands by embedded islands"
     )
     parser.addoption(
@@ -152,6 +155,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.import_plugin("tests.support.crash_stacks")
     if config.getoption("embedded"):
         config.pluginmanager.import_plugin("tests.support.embedded")
+    if config.getoption("jitter") is not None:
+        config.pluginmanager.import_plugin("tests.support.jitter_plugin")
     if config.getoption("part"):
         config.pluginmanager.register(gate_parts)
     if names_files(config) and config.option.markexpr == QUICK:

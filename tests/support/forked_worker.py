@@ -110,6 +110,8 @@ def preload() -> None:
     serialization_addons.apply(Mock())  # every worker calls this, which triggers more imports
     import_all("ray._common.usage")
     import_all("error_reporter")  # see `startup/sitecustomize.py`
+    if "PAXOS_RAY_TEST_JITTER" in os.environ:
+        import_all("jitter")
     if WITH_PACKAGE:
         import_all("pytest")
         import_all("paxos_ray")
