@@ -253,6 +253,15 @@ class GrantCall:
             grant.reschedule()
         self._wait_for(response)
 
+    def abandon(self) -> None:
+        """Record that the call had no effect, so that the holder is still told of a loss."""
+        if self._method in _REQUESTS or (grant := self._find()) is None:
+            return
+        grant.renewals.pop(self, None)
+        if self._method in _RELEASES:
+            grant.is_releasing = False
+        grant.reschedule()
+
     def _wait_for(self, response: Response[Any]) -> None:
         if not response.done():  # an interruption also calls the callback, and removes it
             response.when_done(lambda: self._wait_for(response))
@@ -288,15 +297,11 @@ class GrantCall:
             grant.end_wait()
 
     def _failed(self, error: Exception) -> None:
-        if (grant := self._find()) is None:
-            return
-        if isinstance(error, NotHeld) and not grant.is_waiting:
+        grant = self._find()
+        if grant is not None and isinstance(error, NotHeld) and not grant.is_waiting:
             grant.lose(UNEXPLAINED)
-            return
-        grant.renewals.pop(self, None)
-        if self._method in _RELEASES:
-            grant.is_releasing = False
-        grant.reschedule()
+        else:
+            self.abandon()
 
     def _id(self, number: int) -> GrantId:
         return GrantId(self._method.partition(".")[0], self._name, number)

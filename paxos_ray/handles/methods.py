@@ -309,7 +309,12 @@ class Method(Identified, Generic[T]):
         if self._reads:
             return self._client.read(operation, patience_s, self.consistency)
         call = GrantCall(self._client, operation) if self._method in GRANT_METHODS else None
-        response: Response[T] = self._client.write(operation, patience_s)
+        try:
+            response: Response[T] = self._client.write(operation, patience_s)
+        except BaseException:  # it was rejected, or cancelled while it waited for capacity
+            if call is not None:
+                call.abandon()
+            raise
         if call is not None:
             call.follow(response)
         if self._method in FOLLOWED_METHODS:
@@ -320,7 +325,12 @@ class Method(Identified, Generic[T]):
         if self._reads:
             return await self._client.read_async(operation, self.patience_s, self.consistency)
         call = GrantCall(self._client, operation) if self._method in GRANT_METHODS else None
-        response: Response[T] = await self._client.write_async(operation, self.patience_s)
+        try:
+            response: Response[T] = await self._client.write_async(operation, self.patience_s)
+        except BaseException:  # it was rejected, or cancelled while it waited for capacity
+            if call is not None:
+                call.abandon()
+            raise
         if call is not None:
             call.follow(response)
         if self._method in FOLLOWED_METHODS:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from paxos_ray import InvalidArgument, NotHeld, embed, testing
+from paxos_ray import InvalidArgument, InvalidArguments, NotHeld, Overloaded, embed, testing
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.handles.grants import Grant, GrantCall
 from tests.support.soon import SOON_S, until
@@ -69,6 +69,14 @@ def settle() -> None:
     for thread in threading.enumerate():
         if thread.name.startswith("on_lost"):
             thread.join(SOON_S)
+
+
+def end_session_and_settle(island: Any) -> None:
+    """End the session, and wait until the holder of its only grant has been told."""
+    (grant,) = island._client.session.grants.values()
+    island.end_session()
+    until(lambda: grant.on_lost is None)  # it is cleared whether or not it is called
+    settle()
 
 
 @each_kind
@@ -133,6 +141,41 @@ def test_a_release_is_not_a_loss_and_leaves_nothing_behind(island, kind, warning
     island.shutdown()
     settle()
     assert (calls, warnings()) == ([], [])
+
+
+def test_a_holder_is_still_told_after_the_island_rejected_its_release(island):
+    jobs = island.queue("x")
+    jobs.put("job")
+    calls = []
+    taken = jobs.take(on_lost=lambda: calls.append("lost"))
+    with pytest.raises(InvalidArguments):
+        jobs.retry(taken, delay_ms=-1)
+    end_session_and_settle(island)
+    assert calls == ["lost"]
+
+
+@each_kind
+@pytest.mark.parametrize("ending", ["rejected", "cancelled"])
+def test_a_holder_is_still_told_after_a_release_that_was_never_sent(island, kind, ending):
+    handle = kind.of(island)
+    calls = []
+    getattr(handle, kind.acquire)(on_lost=lambda: calls.append("lost"))
+    release = getattr(handle, kind.release)
+    flow_control = island._client.flow_control
+
+    async def release_without_capacity():
+        if ending == "rejected":
+            with pytest.raises(Overloaded):
+                release.remote(1)
+        else:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(release.submit(1), 0.01)
+
+    flow_control.force(flow_control.limit)
+    asyncio.run(release_without_capacity())
+    flow_control.leave(flow_control.limit, 1)
+    end_session_and_settle(island)
+    assert calls == ["lost"]
 
 
 def test_only_the_revoked_holder_is_told(island, warnings):
