@@ -198,11 +198,14 @@ def test_a_run_that_does_not_fit_is_paused_until_code_does(island, deploy, start
     assert outside.notes == [1, "migrated", 2]
 
 
-def test_a_deployment_repeats_no_step(deploy, start):
+def test_a_deployment_repeats_no_step(island, deploy, start):
     run = start("await step(hold, 'a'); return await step(note, 'old')")
     outside.wait("a")
     with pytest.raises(paxos_ray.TimedOut):
-        deploy("await step(hold, 'a'); return await step(note, 'new')", timeout_s=0.5)
+        deploy("await step(hold, 'a'); return await step(note, 'new')", timeout_s=0)
+    orders = island.actors("orders")
+    # Until the old host learns that it must leave, it would start the next step itself.
+    until(lambda: orders.activity()[orders.inspect("a").host].is_leaving)
     outside.release("a")
     assert run.result(SOON_S) == "new"
     assert outside.notes == ["new"]

@@ -224,7 +224,7 @@ def test_a_step_that_blocks_a_deployment_is_restarted_with_the_new_code(island, 
     run = start("return await step.options(key='work')(hang, 'old')")
     outside.wait("old")
     with pytest.raises(paxos_ray.TimedOut):
-        deploy("return await step.options(key='work')(note, 'new')", timeout_s=0.5)
+        deploy("return await step.options(key='work')(note, 'new')", timeout_s=0)
     orders = island.actors("orders")
     until(lambda: orders.activity()[orders.inspect("a").host].is_leaving)
     assert run.restart_step("work")

@@ -224,7 +224,7 @@ def test_a_move_waits_for_running_steps_and_repeats_none(island, release):
     run.signal("go", "hold")
     outside.wait("busy")
     with pytest.raises(paxos_ray.TimedOut, match="1 will be tried when their running steps"):
-        chats.move_runs(run, timeout_s=0.2)
+        chats.move_runs(run, timeout_s=0)
     run.signal("later")
     until(lambda: len(run.steps()) == 3)
     assert ("later", "") not in outside.notes and version_of(run) == (1, True)
