@@ -106,6 +106,28 @@ def test_the_deputy_stays_idle_if_the_voters_do_not_confirm_the_loss(world, verd
     run(play)
 
 
+def test_the_deputy_stays_idle_if_a_briefing_arrives_during_its_probe(world):
+    async def play():
+        async def confirm_loss_after_a_briefing(_):
+            world.watch._ask_voters = world.ask_voters  # later probes find the node reachable
+            world.error = None
+            await world.watch._heard.wait()
+            has_verdict.set()
+            return Verdict.LOST
+
+        has_verdict = asyncio.Event()
+        await world.start()
+        world.fall_silent(Verdict.REACHABLE)
+        await world.let_it_check()
+        world.watch._ask_voters = confirm_loss_after_a_briefing
+        await has_verdict.wait()
+        world.fall_silent(Verdict.REACHABLE)
+        await world.let_it_check()
+        assert not world.loss.done()
+
+    run(play)
+
+
 def test_the_old_connection_gets_time_to_recover_after_a_long_link_failure(world, monkeypatch):
     async def play():
         loop, skipped = asyncio.get_running_loop(), SimpleNamespace(seconds=0.0)

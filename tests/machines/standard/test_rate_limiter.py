@@ -148,6 +148,17 @@ def test_resizing_keeps_what_was_used_and_serves_the_waiters(ann: Caller) -> Non
     assert ann.read("state", small) == ("granted", 0)
 
 
+def test_resizing_keeps_a_waiter_that_exactly_fits(ann: Caller) -> None:
+    ann.use(10)
+    _, fitting, _ = ann.change("acquire", 5)
+    _, too_large, _ = ann.change("acquire", 6)
+    ann.change("resize", 5, 1)
+    assert ann.read("state", fitting) == ("waiting", 0)
+    assert ann.read("state", too_large) == ("gone", 0)
+    ann.at(2_000)
+    assert ann.read("state", fitting) == ("granted", 0)
+
+
 def test_downtime_counts_but_a_clock_that_is_set_back_does_not(ann: Caller) -> None:
     assert ann.replica.needs_clock()
     ann.change("resize", 10, 86_400)
