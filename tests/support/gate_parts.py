@@ -88,6 +88,7 @@ PARTS = {
         "released/test_names.py",
         "storage/test_state_file.py",
         "test_benchmarks.py",
+        "test_jitter.py",
         "test_user_pages.py::test_islands_that_come_back[backups]",
         "testing/determinism/test_twice.py",
         "transport/test_task_waits.py",
