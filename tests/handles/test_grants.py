@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from paxos_ray import InvalidArgument, InvalidArguments, NotHeld, Overloaded, embed, testing
+from paxos_ray import InvalidArgument, NotHeld, Overloaded, Response, embed, testing
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.handles.grants import Grant, GrantCall
 from tests.support.soon import SOON_S, until
@@ -143,13 +143,16 @@ def test_a_release_is_not_a_loss_and_leaves_nothing_behind(island, kind, warning
     assert (calls, warnings()) == ([], [])
 
 
-def test_a_holder_is_still_told_after_the_island_rejected_its_release(island):
-    jobs = island.queue("x")
-    jobs.put("job")
+@each_kind
+def test_a_holder_is_still_told_after_a_failed_release(island, kind, monkeypatch):
+    handle = kind.of(island)
     calls = []
-    taken = jobs.take(on_lost=lambda: calls.append("lost"))
-    with pytest.raises(InvalidArguments):
-        jobs.retry(taken, delay_ms=-1)
+    getattr(handle, kind.acquire)(on_lost=lambda: calls.append("lost"))
+    response = Response()
+    with monkeypatch.context() as patch:
+        patch.setattr(type(island._client), "write", lambda *_: response)
+        getattr(handle, kind.release).remote(1)
+    response.set_error(InvalidArgument("the call cannot be encoded"))
     end_session_and_settle(island)
     assert calls == ["lost"]
 

@@ -1,0 +1,113 @@
+"""Bugs that no simulator workload detects, each with an ordinary test that does.
+
+This module is also a pytest plugin. To see how a test fails:
+
+    python -m pytest -p tests.mutants.unsimulated --plant NAME TEST
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import pytest
+
+from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
+from paxos_ray.handles.grants import GrantCall
+from paxos_ray.handles.methods import Method
+from paxos_ray.machines.standard.rate_limiter import RateLimiter
+from paxos_ray.transport import process_exits
+from tests.core.harness import plant
+
+
+class Bug(NamedTuple):
+    """Replaces `rule` with `mistake` in the source of a function. `test` is relative to `tests`."""
+
+    owner: Any
+    function: str
+    rule: str
+    mistake: str
+    test: str
+
+
+_GRANTS = "handles/test_grants.py::test_a_holder_is_still_told_after_"
+_EXITS = "transport/test_process_exits.py::"
+
+BUGS = {
+    "resize_cancels_a_waiter_that_fits": Bug(
+        RateLimiter,
+        "resize",
+        ".amount > rate",
+        ".amount >= rate",
+        "machines/standard/test_rate_limiter.py::test_resizing_keeps_a_waiter_that_exactly_fits",
+    ),
+    "failed_release_silences_on_lost": Bug(
+        GrantCall,
+        "abandon",
+        "grant.is_releasing = False",
+        "pass",
+        f"{_GRANTS}a_failed_release[lock]",
+    ),
+    "rejected_release_silences_on_lost": Bug(
+        Method,
+        "_send",
+        "call.abandon()",
+        "pass",
+        f"{_GRANTS}a_release_that_was_never_sent[rejected-lock]",
+    ),
+    "cancelled_release_silences_on_lost": Bug(
+        Method,
+        "_send_async",
+        "call.abandon()",
+        "pass",
+        f"{_GRANTS}a_release_that_was_never_sent[cancelled-lock]",
+    ),
+    "deputy_ignores_a_briefing_during_its_probe": Bug(
+        CoordinatorWatch,
+        "await_loss",
+        "is_lost and not self._heard.is_set()",
+        "is_lost",
+        "coordinator/test_coordinator_watch.py"
+        "::test_the_deputy_stays_idle_if_a_briefing_arrives_during_its_probe",
+    ),
+    "exit_ignores_marked_descendants": Bug(
+        process_exits,
+        "_scan",
+        "tree.mark not in marks",
+        "True",
+        f"{_EXITS}test_a_descendant_keeps_its_worker_alive[later child]",
+    ),
+    "exit_ignores_the_process_group": Bug(
+        process_exits,
+        "_scan",
+        "(pid, process.group, process.session)",
+        "(pid,)",
+        f"{_EXITS}test_a_descendant_keeps_its_worker_alive[earlier orphan]",
+    ),
+    "exit_is_judged_from_another_container": Bug(
+        process_exits,
+        "_scan",
+        "tree.view == view",
+        "True",
+        f"{_EXITS}test_a_worker_in_another_container_never_counts_as_exited",
+    ),
+    "one_scan_proves_an_exit": Bug(
+        process_exits,
+        "await_exits",
+        "all(scans)",
+        "any(scans)",
+        f"{_EXITS}test_one_scan_that_misses_a_worker_proves_nothing",
+    ),
+}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--plant", choices=list(BUGS), required=True, help="the bug to plant")
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Plant the bug before the test's file imports the function."""
+    bug = BUGS[session.config.getoption("plant")]
+    patch = pytest.MonkeyPatch()
+    plant(patch, bug.owner, bug.function, bug.rule, bug.mistake)
+    if spec := getattr(bug.owner, "changes", {}).get(bug.function):  # calls use its function
+        patch.setattr(spec, "function", getattr(bug.owner, bug.function))
