@@ -21,13 +21,14 @@ from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
 from paxos_ray.machines.errors import IslandFull, TurnCancelled, island_full
 from paxos_ray.machines.operations import REGISTRY, Operation, kind_in_name, without_key
+from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.roles import Action
 from paxos_ray.retry import Backoff
 
 CHECK_INTERVAL_S: Final = 0.05
 """How often a waiting step checks for free space or cancellation."""
 
 _BACKOFF_S: Final = (0.1, 2.0)
-_ORDERED_KINDS: Final = None, "map", "list", "set", "sequence", "actors"
 _OVERTAKEN: Final = "It could not wait for room, since a later call of its step was applied first"
 
 
@@ -185,7 +186,9 @@ def target_of(operation: Operation) -> Hashable:
     name, method, arguments = without_key(operation)
     if (name, method) == (REGISTRY, "messages.post"):
         return "messages", arguments[0]
-    is_ordered = kind_in_name(method) in _ORDERED_KINDS or method.startswith("queue.offer")
+    is_ordered = (
+        kind_in_name(method) == "actors" or declaration_of(method).role.action is Action.WRITE
+    )
     return name if is_ordered else object()
 
 

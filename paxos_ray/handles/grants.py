@@ -11,6 +11,7 @@ import logging
 import os
 from collections.abc import Callable
 from contextvars import Context
+from functools import lru_cache
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -23,6 +24,9 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.operations import Operation, without_key
+from paxos_ray.machines.standard.base import imported_kinds
+from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.roles import Action
 from paxos_ray.wire.errors import OutcomeUnknown
 
 log = logging.getLogger("paxos_ray")
@@ -39,28 +43,14 @@ SESSION_ENDED: Final = "its session ended"
 OBJECT_RETIRED: Final = "it was retired"
 UNEXPLAINED: Final = "its lease or session ended, or it was revoked"
 
-_NOUNS: Final = {"lock": "token", "semaphore": "token", "election": "term", "queue": "delivery"}
-_REQUESTS: Final = {
-    **dict.fromkeys(("lock.acquire", "lock.share", "queue.take", "queue.claim"), 0),
-    **dict.fromkeys(("semaphore.acquire", "election.campaign"), 1),
-}
-"""The methods that request a grant, and the index of their `lease_ms` argument."""
-_RELEASES: Final = frozenset(
-    (
-        *("lock.release", "semaphore.release", "election.resign", "queue.release"),
-        *("queue.acknowledge", "queue.answer", "queue.bury", "queue.retry", "queue.untake"),
-    )
-)
-_RENEWALS: Final = frozenset(f"{kind}.renew" for kind in _NOUNS)
-_REVOCATIONS: Final = frozenset(("lock.revoke", "semaphore.revoke"))
-_CANCELLATIONS: Final = frozenset(
-    (*(f"{kind}.cancel" for kind in _NOUNS), "queue.cancel_unless_id", "queue.confirm")
-)
+_UNTRACKED: Final = Action.WRITE, Action.MANAGE, Action.USE
 
-GRANT_METHODS: Final = frozenset(_REQUESTS).union(
-    _RELEASES, _RENEWALS, _REVOCATIONS, _CANCELLATIONS
-)
-"""The methods whose calls need a `GrantCall`."""
+
+@lru_cache(maxsize=4_096)
+def affects_grant(method: str) -> bool:
+    """Return whether the method's calls need a `GrantCall`."""
+    role, machine, _ = declaration_of(method)
+    return machine is not None and machine.grant_noun is not None and role.action not in _UNTRACKED
 
 
 class GrantId(NamedTuple):
@@ -182,7 +172,7 @@ class Grant:
     def _warn(self, what: str, reason: str) -> None:
         if not program_end.is_ending():
             kind, name, number = self.id
-            subject = f"{kind} {name!r} ({_NOUNS[kind]} {number})"
+            subject = f"{kind} {name!r} ({imported_kinds[kind].grant_noun} {number})"
             log.warning(
                 "island %s: this process %s %s: %s", self.client.island, what, subject, reason
             )
@@ -229,7 +219,7 @@ class Grant:
 
 
 class GrantCall:
-    """A call to one of the `GRANT_METHODS`.
+    """A call to a method for which `affects_grant` is true.
 
     Create it before sending the call: a lease counts from then, and the event of a release must not
     be mistaken for a revocation.
@@ -238,12 +228,12 @@ class GrantCall:
     def __init__(self, client: Client, operation: Operation) -> None:
         self._client = client.core
         self._name, self._method, self._arguments = without_key(operation)
-        index = _REQUESTS.get(self._method, 1)
-        has_lease = self._method in _REQUESTS or self._method in _RENEWALS
-        lease_ms = self._arguments[index] if has_lease and index < len(self._arguments) else None
+        declaration = declaration_of(self._method)
+        self._action, lease = declaration.role.action, declaration.role.lease
+        lease_ms = None if lease is None else declaration.named(self._arguments).get(lease)
         self._lease = Lease.starting_now(lease_ms)
-        self._renewed = self._find() if self._method in _RENEWALS else None
-        if self._method in _RELEASES and (grant := self._find()) is not None:
+        self._renewed = self._find() if self._action is Action.RENEW else None
+        if self._action is Action.RELEASE and (grant := self._find()) is not None:
             grant.is_releasing = True
 
     def follow(self, response: Response[Any]) -> None:
@@ -255,10 +245,10 @@ class GrantCall:
 
     def abandon(self) -> None:
         """Record that the call had no effect, so that the holder is still told of a loss."""
-        if self._method in _REQUESTS or (grant := self._find()) is None:
+        if self._action is Action.REQUEST or (grant := self._find()) is None:
             return
         grant.renewals.pop(self, None)
-        if self._method in _RELEASES:
+        if self._action is Action.RELEASE:
             grant.is_releasing = False
         grant.reschedule()
 
@@ -267,17 +257,17 @@ class GrantCall:
             response.when_done(lambda: self._wait_for(response))
         elif response.error is None:
             self._succeeded(response.result())
-        elif self._method not in _REQUESTS:
+        elif self._action is not Action.REQUEST:
             self._failed(response.error)
 
     def _succeeded(self, result: Any) -> None:
-        method = self._method
-        if method in _REQUESTS:
+        action = self._action
+        if action is Action.REQUEST:
             is_granted, number, *_ = result
             grant = None if number is None else self._track(number)
             if grant is not None and is_granted:
                 grant.hold(self._lease)
-        elif method in _RENEWALS:
+        elif action is Action.RENEW:
             renewed = self._renewed
             if renewed is not None and renewed.is_releasing and not renewed.is_tracked:
                 return  # another thread has released it since
@@ -286,9 +276,9 @@ class GrantCall:
                 grant.hold(self._lease)
         elif (grant := self._find()) is None:
             pass
-        elif method in _RELEASES or result == "cancelled":
+        elif action is Action.RELEASE or result == "cancelled":
             grant.forget()
-        elif method in _REVOCATIONS:
+        elif action is Action.REVOKE:
             if result:
                 grant.lose(REVOKED)
         elif result == "gone":

@@ -8,20 +8,15 @@ from functools import cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeVar
 
-from paxos_ray import machines
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.level import FIRST
-from paxos_ray.machines.operations import (
-    MAX_KEY_LENGTH,
-    MAX_TTL_MS,
-    kind_in_name,
-    qualified,
-    with_key,
-)
+from paxos_ray.machines.operations import MAX_KEY_LENGTH, MAX_TTL_MS, with_key
+from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument
 
@@ -30,6 +25,9 @@ R = TypeVar("R")
 
 DEFAULT_TTL_MS = 3_600_000
 """How long the island stores a key by default: one hour."""
+
+_GRANTING = Action.REQUEST, Action.RENEW
+_SESSIONLESS = Action.WRITE, Action.MANAGE, Action.REVOKE
 
 
 class StepKeys(list[tuple[str, str]]):
@@ -132,11 +130,8 @@ def _parameters(method: str) -> Parameters:
 
     A counter's parameters are unnamed.
     """
-    for machine in machines.STANDARD:
-        for name, change in machine.changes.items():
-            if qualified(machine.kind, name) == method:
-                return describe_parameters(change.signature.parameters.values())
-    return [], {}
+    spec = declaration_of(method).spec
+    return ([], {}) if spec is None else describe_parameters(spec.signature.parameters.values())
 
 
 def ends_with_session(method: str, arguments: Sequence[Any]) -> bool:
@@ -144,35 +139,25 @@ def ends_with_session(method: str, arguments: Sequence[Any]) -> bool:
 
     Such a result would be wrong for a retry from another session.
     """
-    if method == "map.transaction":
-        calls = (call for branch in arguments[1:] for call in branch)
-        return any(ends_with_session(qualified("map", call[0]), call[1:]) for call in calls)
-    if kind_in_name(method) is None:  # a method of a counter or a user's class
-        return False
-    names = _parameters(method)[0]
-    named = dict(zip(names, arguments, strict=False))
-    if method in ("queue.request", "queue.request_kept"):
-        return named.get("keep_ms") is None
-    return method == "barrier.arrive" or "lease_ms" in names or bool(named.get("ephemeral"))
+    declaration = declaration_of(method)
+    return declaration.role.action in _GRANTING or declaration.holds(arguments)
 
 
 def needs_session(method: str, arguments: Sequence[Any]) -> bool:
     """Return whether the call acquires or uses something that only its session can hold."""
-    names = _parameters(method)[0] if kind_in_name(method) else ()
-    uses = not {"delivery", "term", "ticket", "token"}.isdisjoint(names)
-    return (uses and not method.endswith(".revoke")) or ends_with_session(method, arguments)
+    declaration = declaration_of(method)
+    return declaration.role.action not in _SESSIONLESS or declaration.holds(arguments)
 
 
 def accepts_step_key(method: str, arguments: Sequence[Any]) -> bool:
     """Return whether a call is a self-contained write, not part of a handle's wait."""
-    is_data = kind_in_name(method) in (None, "map", "list", "set", "sequence")
-    return (is_data or method.startswith("queue.offer")) and not needs_session(method, arguments)
+    declaration = declaration_of(method)
+    return declaration.role.action is Action.WRITE and not declaration.holds(arguments)
 
 
 def is_unsafe_to_repeat(method: str) -> bool:
     """Return whether repeating a write that passes `accepts_step_key` can be harmful."""
-    is_setter = kind_in_name(method) in ("map", "set", "sequence")  # a sequence may have gaps
-    return not is_setter or method in ("map.increment", "map.transaction")
+    return not declaration_of(method).role.is_repeatable
 
 
 class MethodWithKey(partial[R], Generic[P, R]):

@@ -27,7 +27,7 @@ from paxos_ray.client.repeats import is_repeating, repeats, warn_of_repeat
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import task_origin
 from paxos_ray.handles.call_options import CallOptions, with_keywords
-from paxos_ray.handles.grants import GRANT_METHODS, GrantCall
+from paxos_ray.handles.grants import GrantCall, affects_grant
 from paxos_ray.handles.idempotency import (
     IdempotencyKey,
     accepts_step_key,
@@ -37,7 +37,7 @@ from paxos_ray.handles.idempotency import (
 )
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Message, Send, send_from_replicated, sending_context
-from paxos_ray.handles.step_grants import FOLLOWED_METHODS, note_call
+from paxos_ray.handles.step_grants import is_followed, note_call
 from paxos_ray.machines import Operation
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
@@ -308,7 +308,7 @@ class Method(Identified, Generic[T]):
     def _send(self, operation: Operation, patience_s: float | None) -> Response[T]:
         if self._reads:
             return self._client.read(operation, patience_s, self.consistency)
-        call = GrantCall(self._client, operation) if self._method in GRANT_METHODS else None
+        call = GrantCall(self._client, operation) if affects_grant(self._method) else None
         try:
             response: Response[T] = self._client.write(operation, patience_s)
         except BaseException:  # it was rejected, or cancelled while it waited for capacity
@@ -317,14 +317,14 @@ class Method(Identified, Generic[T]):
             raise
         if call is not None:
             call.follow(response)
-        if self._method in FOLLOWED_METHODS:
+        if is_followed(self._method):
             note_call(self._client.island_id, operation, response)
         return response
 
     async def _send_async(self, operation: Operation) -> Response[T]:
         if self._reads:
             return await self._client.read_async(operation, self.patience_s, self.consistency)
-        call = GrantCall(self._client, operation) if self._method in GRANT_METHODS else None
+        call = GrantCall(self._client, operation) if affects_grant(self._method) else None
         try:
             response: Response[T] = await self._client.write_async(operation, self.patience_s)
         except BaseException:  # it was rejected, or cancelled while it waited for capacity
@@ -333,7 +333,7 @@ class Method(Identified, Generic[T]):
             raise
         if call is not None:
             call.follow(response)
-        if self._method in FOLLOWED_METHODS:
+        if is_followed(self._method):
             note_call(self._client.island_id, operation, response)
         return response
 

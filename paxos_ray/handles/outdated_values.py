@@ -8,12 +8,12 @@ a process occasionally reads the stored values: a set's oldest members, or a map
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import in_event_loop
@@ -21,6 +21,8 @@ from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.handles.typed import Convert
 from paxos_ray.machines.operations import Operation
+from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.digest import same
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import PaxosError
@@ -30,18 +32,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("paxos_ray")
 
-COMPARISONS: Final = frozenset(
-    (
-        *("set.add", "set.add_many", "set.contains", "set.remove", "set.remove_many"),
-        *("map.compare_and_set", "map.transaction"),
-    )
-)
-"""The methods that compare an argument with stored values."""
-
 _SAMPLE_VALUES: Final = 20
 _SAMPLE_BYTES: Final = 64 << 10
 _READ_TIMEOUT_S: Final = 0.5
-_CHECK_INTERVAL_S: Final = {"set": 60.0, "map": 1.0}  # a map's next comparison has another key
 
 _WARNING: Final = (
     "the {kind} {name!r} contains values stored by an earlier version of {of}, such as one with "
@@ -49,11 +42,31 @@ _WARNING: Final = (
     "else uses the {kind}:\n"
     "typed = island.{kind}({name!r}, of={of})\n"
 )
-_REWRITE: Final = {
-    # Add before removing, so that a crash loses nothing. A member that is already up to date must
-    # not be removed, and the result of `add` cannot identify one: it is also False if the set has
-    # both forms. A scratch set that contains only current forms can.
-    "set": (
+
+
+class _Sampling(NamedTuple):
+    """How to check the stored values of one kind of object.
+
+    Attributes:
+        queries: Takes the keys of the compared values, and returns the queries to make.
+        values: Returns the stored values in such a query's result.
+        rewrite: The code that the warning recommends.
+    """
+
+    interval_s: float
+    queries: Callable[[Iterator[Any]], Iterator[tuple[str, tuple[Any, ...]]]]
+    values: Callable[[Any], Sequence[Any]]
+    rewrite: str
+
+
+_SAMPLING: Final = {
+    "set": _Sampling(
+        60.0,
+        lambda keys: (("set.page", (_SAMPLE_VALUES, 0, _SAMPLE_BYTES)) for _ in islice(keys, 1)),
+        lambda page: page[0],
+        # Add before removing, so that a crash loses nothing. A member that is already up to date
+        # must not be removed, and the result of `add` cannot identify one: it is also False if the
+        # set has both forms. A scratch set that contains only current forms can.
         "plain = island.set({name!r})\n"
         "scratch = plain.name + ' (rewriting)'  # any unused name\n"
         "for old, new in list(zip(plain.scan(), typed.scan())):  # safe to rerun\n"
@@ -61,13 +74,28 @@ _REWRITE: Final = {
         "    island.set(scratch, of={of}).add(new)\n"
         "    if not island.set(scratch).contains(old):\n"
         "        plain.remove(old)\n"
-        "island.retire(scratch)"
+        "island.retire(scratch)",
     ),
-    "map": (
+    "map": _Sampling(
+        1.0,  # a map's next comparison has another key
+        lambda keys: (("map.entry", (key,)) for key in keys),
+        lambda entry: entry[:1],
         "for key, value, _ in typed.scan():\n"
-        "    typed.put(key, value)  # also pass ttl_ms if the key expires"
+        "    typed.put(key, value)  # also pass ttl_ms if the key expires",
     ),
 }
+
+
+def is_comparison(method: str) -> bool:
+    """Return whether a method compares an argument with stored values."""
+    spec = declaration_of(method).spec
+    return spec is not None and spec.compared_values is not None
+
+
+def check_comparable(kind: str, spec: MethodSpec) -> None:
+    """Raise `TypeError` if a method compares values that this module cannot read."""
+    if spec.compared_values is not None and kind not in _SAMPLING:
+        raise TypeError(f"{kind}.{spec.name} compares values, so add its kind to {__name__}")
 
 
 @dataclass
@@ -84,14 +112,15 @@ def _checks_of(_island: IslandId, _name: str, _type: object) -> _Checks:
 
 
 class Comparison:
-    """A call to one of the `COMPARISONS`. `decode` converts its result."""
+    """A call to a method for which `is_comparison` is true. `decode` converts its result."""
 
     def __init__(
         self, client: Client, operation: Operation, value_type: ValueType, decode: Convert
     ) -> None:
         self._client = client
-        self._name, method, self._arguments = operation
-        self._kind, _, self._method = method.partition(".")
+        self._name, self._method, self._arguments = operation
+        self._kind = self._method.partition(".")[0]
+        self._sampling = _SAMPLING[self._kind]
         self._type = value_type
         self._decode = decode
         version = value_type.of if isinstance(value_type.of, type) else value_type.name
@@ -103,33 +132,17 @@ class Comparison:
         if not checks.has_warned and (checks.pause is None or checks.pause.expired):
             deadline = Deadline(_READ_TIMEOUT_S)
             for query in islice(self._queries(result), _SAMPLE_VALUES):
-                checks.pause = Deadline(_CHECK_INTERVAL_S[self._kind])
+                checks.pause = Deadline(self._sampling.interval_s)
                 with suppress(PaxosError):  # the check is only advisory
                     self._read(query, deadline)
         return self._decode(result)
 
     def _queries(self, result: Any) -> Iterator[Operation]:
-        if self._kind == "map":
-            for key, value in self._compared_entries(result):
-                if _may_have_fields(value):
-                    yield self._name, "map.entry", (key,)
-            return
-        values = self._arguments[0] if self._method.endswith("_many") else self._arguments
-        if any(map(_may_have_fields, values)):
-            yield self._name, "set.page", (_SAMPLE_VALUES, 0, _SAMPLE_BYTES)
-
-    def _compared_entries(self, result: Any) -> Iterator[Sequence[Any]]:
-        """Yield the key and expected value of each comparison that may have found a difference."""
-        if self._method == "compare_and_set":
-            if not result:
-                yield self._arguments[:2]
-            return
-        compares, *branches = self._arguments or ((),)
-        for key, target, *_, value in compares:
-            if target == "value":
-                yield key, value
-        for branch in branches:
-            yield from (rest[:2] for method, *rest in branch if method == "compare_and_set")
+        spec = declaration_of(self._method).spec
+        assert spec is not None and spec.compared_values is not None
+        compared = spec.compared_values(spec.named(self._arguments), result)
+        keys = (key for key, value in compared if _may_have_fields(value))
+        return ((self._name, *query) for query in self._sampling.queries(keys))
 
     def _read(self, query: Operation, deadline: Deadline) -> None:
         response = self._client.read(query, patience_s=0)
@@ -144,11 +157,10 @@ class Comparison:
     def _examine(self, response: Response[Any]) -> None:
         if not response.done() or response.error is not None or response.result() is None:
             return
-        stored, *_ = response.result()
-        values = stored if self._kind == "set" else [stored]
+        values = self._sampling.values(response.result())
         if not self._checks.has_warned and any(map(self._is_outdated, values)):
             self._checks.has_warned = True
-            text = _WARNING + _REWRITE[self._kind]
+            text = _WARNING + self._sampling.rewrite
             log.warning("%s", text.format(kind=self._kind, name=self._name, of=self._type.name))
 
     def _is_outdated(self, stored: Any) -> bool:

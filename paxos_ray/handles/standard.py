@@ -30,7 +30,7 @@ from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
-from paxos_ray.handles.outdated_values import COMPARISONS, Comparison
+from paxos_ray.handles.outdated_values import Comparison, check_comparable, is_comparison
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import Context, Operation, Standard
@@ -150,6 +150,7 @@ class MachineMethod(Generic[P, R]):
         self.since = self._spec.since
         """The feature level that introduced the method."""
         self.wire_name = qualified(machine.kind, self.name)
+        check_comparable(machine.kind, self._spec)
 
     @overload
     def __get__(self, handle: None, owner: type) -> Self: ...
@@ -325,7 +326,7 @@ class _TypedCall(StandardCall[P, R]):
         method, plain, self._decode = self._machine_method.encode(self._value_type, args)
         call: StandardCall[..., Any] = StandardCall(self._client, self._object, method)
         operation, level = call._operation(plain, {})  # noqa: SLF001
-        if method.wire_name in COMPARISONS and not in_replicated_method():
+        if is_comparison(method.wire_name) and not in_replicated_method():
             comparison = Comparison(self._client, operation, self._value_type, self._decode)
             self._decode = comparison.decode
         return operation, level

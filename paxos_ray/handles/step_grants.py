@@ -8,38 +8,23 @@ island.
 from __future__ import annotations
 
 import threading
-from typing import Any, Final, NamedTuple
+from functools import lru_cache
+from typing import Any, NamedTuple
 
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step
-from paxos_ray.handles.idempotency import ends_with_session
 from paxos_ray.handles.typed import DecodedResponse
 from paxos_ray.machines.operations import Operation, without_key
+from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.roles import Action, Ends
 
-_ACQUIRING: Final = frozenset(
-    (
-        *("lock.acquire", "lock.share", "semaphore.acquire", "election.campaign"),
-        *("queue.take", "queue.claim", "barrier.arrive"),
-    )
-)
-_RELEASING: Final = frozenset(
-    (
-        *("lock.release", "lock.revoke", "lock.cancel", "election.resign", "election.cancel"),
-        *("semaphore.release", "semaphore.revoke", "semaphore.cancel"),
-        *("queue.acknowledge", "queue.answer", "queue.bury", "queue.release", "queue.retry"),
-        *("queue.untake", "queue.cancel", "queue.cancel_unless_id"),
-        *("barrier.leave", "barrier.cancel"),
-    )
-)
-_PUTTING: Final = frozenset(("map.put", "map.put_if_absent", "map.put_if_version"))
-_CLEARING: Final = frozenset(
-    ("map.delete_prefix", "map.delete_range", "map.transaction", "queue.clear", "queue.remove")
-)
-"""Methods that may end any grant on their object."""
 
-FOLLOWED_METHODS: Final = _ACQUIRING | _RELEASING | _PUTTING | _CLEARING | {"map.delete"}
-"""The methods whose calls are reported to `note_call`."""
+@lru_cache(maxsize=4_096)
+def is_followed(method: str) -> bool:
+    """Return whether the method's calls must be reported to `note_call`."""
+    role = declaration_of(method).role
+    return role.action is Action.REQUEST or role.holds_key or role.ends is not Ends.NOTHING
 
 
 class _Object(NamedTuple):
@@ -90,24 +75,25 @@ _lock = threading.RLock()
 
 
 def note_call(island: IslandId, operation: Operation, response: Response[Any]) -> None:
-    """Record that this process sent a call to one of the `FOLLOWED_METHODS`."""
+    """Record that this process sent a call to a method for which `is_followed` is true."""
     step = current_step.get()
     if step is None and not step_grants:
         return
     name, method, arguments = without_key(operation)
     object = _Object(island, name, method.partition(".")[0])
+    declaration = declaration_of(method)
+    role = declaration.role
     with _lock:
-        if method in _ACQUIRING:
-            only_passes = method == "barrier.arrive" and not any(arguments[1:2])  # see `stays`
-            if step is not None and not only_passes:
+        if role.action is Action.REQUEST:
+            if step is not None and declaration.holds(arguments):
                 step_grants.setdefault(step, _StepGrants()).requests[response] = object
-        elif method in _PUTTING and ends_with_session(method, arguments):
+        elif role.holds_key and declaration.holds(arguments):
             if step is not None:
                 step_grants.setdefault(step, _StepGrants()).keys[object, arguments[0]] = response
-        elif method == "map.put" or method not in _PUTTING:
+        elif role.ends is not Ends.NOTHING:
             # A thread without a context may be working for any step.
             for owner in list(step_grants) if step is None else [step]:
-                _give_back(owner, object, None if method in _CLEARING else arguments[0])
+                _give_back(owner, object, None if role.ends is Ends.ANY else arguments[0])
 
 
 def note_wait(response: Response[Any]) -> None:

@@ -4,15 +4,15 @@ import pytest
 
 from paxos_ray.client.waiting_writes import target_of
 from paxos_ray.durable.calling.erased_writes import without_data
-from paxos_ray.handles.grants import GRANT_METHODS
+from paxos_ray.handles.grants import affects_grant
 from paxos_ray.handles.idempotency import (
     accepts_step_key,
     ends_with_session,
     is_unsafe_to_repeat,
     needs_session,
 )
-from paxos_ray.handles.outdated_values import COMPARISONS
-from paxos_ray.handles.step_grants import FOLLOWED_METHODS
+from paxos_ray.handles.outdated_values import is_comparison
+from paxos_ray.handles.step_grants import is_followed
 from paxos_ray.machines import KINDS
 
 RELEASED_TRAITS = """
@@ -111,10 +111,10 @@ def traits_of(method, arguments):
         "ordered": target_of(operation) == "x",
         "session": needs_session(method, arguments),
         "held": ends_with_session(method, arguments),
-        "grant": method in GRANT_METHODS,
-        "followed": method in FOLLOWED_METHODS,
+        "grant": affects_grant(method),
+        "followed": is_followed(method),
         "cleanup": without_data(operation) is operation,
-        "compares": method in COMPARISONS,
+        "compares": is_comparison(method),
     }
     return [name for name, applies in traits.items() if applies]
 
@@ -154,4 +154,4 @@ def test_the_traits_that_depend_on_the_arguments_or_the_callee(method, arguments
 
 def test_one_query_compares_values():
     queries = [f"{kind}.{name}" for kind in ("list", "map", "set") for name in KINDS[kind].queries]
-    assert [query for query in queries if query in COMPARISONS] == ["set.contains"]
+    assert [query for query in queries if is_comparison(query)] == ["set.contains"]

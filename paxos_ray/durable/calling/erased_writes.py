@@ -11,16 +11,9 @@ from typing import Final
 from paxos_ray.machines.actors.calls import Store, wire_name
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
 from paxos_ray.machines.actors.starts import is_start, unwrapped
-from paxos_ray.machines.operations import REGISTRY, Operation, kind_in_name, unqualified
+from paxos_ray.machines.operations import REGISTRY, Operation, kind_in_name
+from paxos_ray.machines.standard.declarations import declaration_of
 
-_CLEANUP_METHODS: Final = frozenset(
-    (
-        *("release", "renew", "revoke", "resign", "leave", "lift", "cancel", "cancel_unless_id"),
-        *("acknowledge", "untake", "confirm", "collect"),
-        *("delete", "delete_range", "delete_prefix", "remove", "remove_many", "clear"),
-        "configure",  # sent when a handle is created
-    )
-)
 _STORING_ACTOR_METHODS: Final = (
     wire_name(Store.post),
     wire_name(Store.deliver),
@@ -49,5 +42,5 @@ def without_data(operation: Operation) -> Operation | None:
         is_signal = signalled_run(plain) is not None
         is_allowed = not (is_signal or is_start(plain) or method in _STORING_ACTOR_METHODS)
     else:
-        is_allowed = kind is not None and unqualified(method) in _CLEANUP_METHODS
+        is_allowed = declaration_of(method).role.is_cleanup
     return operation if is_allowed else None

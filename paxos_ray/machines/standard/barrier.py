@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import ConfiguredOtherwise, NotHeld
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import BySession, Standard, natural, session_of
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.values.argument_kinds import FLAG, NATURAL, PLAIN, POSITIVE, maybe
@@ -14,6 +16,10 @@ from paxos_ray.machines.values.limits import is_plain
 from paxos_ray.machines.values.reprs import describe_number
 
 CANCELLED, OPENED, WAITING, INSIDE, PASSED = "cancelled", "opened", "waiting", "inside", "passed"
+
+_ARRIVE: Final = replace(
+    roles.REQUEST, lease=None, holds_if=lambda arguments: bool(arguments.get("stays"))
+)
 
 
 class Party(NamedTuple):
@@ -71,7 +77,7 @@ class Barrier(Standard):
         self._owned = BySession()
         self._held = False
 
-    @change(parties=POSITIVE, stays=FLAG, label=PLAIN)
+    @change(_ARRIVE, parties=POSITIVE, stays=FLAG, label=PLAIN)
     def arrive(
         self, context: Context, parties: int, stays: bool = False, label: Any = None
     ) -> tuple[bool, int, int]:
@@ -105,7 +111,7 @@ class Barrier(Standard):
             self._open(context)
         return opens, ticket, gathering
 
-    @change(ticket=NATURAL)
+    @change(roles.CANCEL, ticket=NATURAL)
     def cancel(self, context: Context, ticket: int) -> str:
         """Stop waiting at the barrier.
 
@@ -129,7 +135,7 @@ class Barrier(Standard):
         self._stop_waiting(context, ticket, CANCELLED)
         return CANCELLED
 
-    @change(ticket=NATURAL)
+    @change(roles.RELEASE, ticket=NATURAL)
     def leave(self, context: Context, ticket: int) -> tuple[bool, int]:
         """Leave the barrier after staying inside.
 
@@ -149,7 +155,7 @@ class Barrier(Standard):
             raise NotHeld(f"ticket {ticket} belongs to another session")
         return self._leave(context, ticket), party.gathering
 
-    @change()
+    @change(roles.MANAGE)
     def hold(self, context: Context) -> bool:
         """Close the gate. Returns False if it was already closed."""
         if self._held:
@@ -158,7 +164,7 @@ class Barrier(Standard):
         context.publish(("held",), "gate")
         return True
 
-    @change()
+    @change(replace(roles.MANAGE, is_cleanup=True))
     def lift(self, context: Context) -> bool:
         """Open the gate. Returns False if it was already open."""
         if not self._held:

@@ -20,6 +20,7 @@ from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.paging.weighing import Weighing, weighing
 from paxos_ray.machines.standard.method_spec import CHANGE_MARK, QUERY_MARK, MethodSpec
+from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.checks import Duration
 
 MAX_ENDED_PER_ENTRY = 1_000
@@ -29,6 +30,9 @@ The rest end before later entries. The limit applies as of `Feature.PAGED_STATE`
 """
 
 T = TypeVar("T")
+
+imported_kinds: dict[str, type[Standard]] = {}
+"""The machines that this process has imported, by kind. Only clients may depend on this."""
 
 
 class Standard:
@@ -40,6 +44,10 @@ class Standard:
     """The name of the kind."""
     since: ClassVar[int] = FIRST
     """The feature level that introduced the kind."""
+    has_roles: ClassVar[bool] = True
+    """Whether each change must declare its role. False for machines that only the island calls."""
+    grant_noun: ClassVar[str | None] = None
+    """What a grant's number is called, if the kind has leases. Clients then track its grants."""
     changes: ClassVar[dict[str, MethodSpec]] = {}
     """The methods that go through the log, by name."""
     queries: ClassVar[dict[str, MethodSpec]] = {}
@@ -73,10 +81,25 @@ class Standard:
                 )
         if not hasattr(cls, "kind"):
             return  # a base class shared by several kinds
+        for spec in cls.changes.values() if cls.has_roles else ():
+            cls._check_role(spec)
+        imported_kinds.setdefault(cls.kind, cls)
         cls._changes, cls._queries = (
             table | {qualified(cls.kind, name): method for name, method in table.items()}
             for table in (cls.changes, cls.queries)
         )
+
+    @classmethod
+    def _check_role(cls, spec: MethodSpec) -> None:
+        role, name = spec.role, f"{cls.__name__}.{spec.name}"
+        if role is None:
+            raise TypeError(f"{name} has no role: pass one from `roles` to @change")
+        if role.lease is not None and role.lease not in spec.parameters:
+            raise TypeError(f"{name} has no parameter {role.lease!r}, which its role names")
+        if role.lease is not None and cls.grant_noun is None:
+            raise TypeError(f"{name} has a lease, so {cls.__name__} needs a grant_noun")
+        if role.action not in (Action.WRITE, Action.MANAGE, Action.REQUEST) and not spec.least:
+            raise TypeError(f"{name} needs a first parameter for the number that it acts on")
 
     def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
         """See `Machine.apply`. Raises `UnknownMethod`, `InvalidArguments` or the method's error."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.permits import Grants
 from paxos_ray.machines.values.argument_kinds import NATURAL, PLAIN, POSITIVE, maybe
@@ -35,10 +36,11 @@ class Election(Grants):
     __slots__ = ()
 
     kind = "election"
+    grant_noun = "term"
     _granted = ELECTED
     _released = "resigned"
 
-    @change(value=PLAIN, lease_ms=maybe(POSITIVE))
+    @change(roles.REQUEST, value=PLAIN, lease_ms=maybe(POSITIVE))
     def campaign(
         self, context: Context, value: Any = None, lease_ms: Duration | None = None
     ) -> tuple[bool, int | None]:
@@ -59,7 +61,7 @@ class Election(Grants):
             context.publish((ELECTED, number, value), number)
         return elected, number
 
-    @change(term=NATURAL, value=PLAIN)
+    @change(roles.USE, term=NATURAL, value=PLAIN)
     def proclaim(self, context: Context, term: int, value: Any) -> None:
         """Change the value that the leader shows to observers.
 
@@ -73,7 +75,7 @@ class Election(Grants):
         self.held[term] = self.mine(context, term)._replace(label=value)
         context.publish(("proclaimed", term, value), term)
 
-    @change(term=NATURAL)
+    @change(roles.RELEASE, term=NATURAL)
     def resign(self, context: Context, term: int) -> None:
         """Stop leading so that the next candidate is elected.
 
@@ -85,7 +87,7 @@ class Election(Grants):
         """
         self.give_back(context, term)
 
-    @change(term=NATURAL, lease_ms=maybe(POSITIVE))
+    @change(roles.RENEW, term=NATURAL, lease_ms=maybe(POSITIVE))
     def renew(self, context: Context, term: int, lease_ms: Duration | None = None) -> int | None:
         """Renew the leader's lease.
 

@@ -10,6 +10,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import BySession, Standard, ending_limit
 from paxos_ray.machines.standard.method_spec import change
 from paxos_ray.machines.values.argument_kinds import NATURAL
@@ -45,7 +46,7 @@ class LeasedObject(Standard):
         """Grant waiting requests in order, as far as possible."""
         raise NotImplementedError
 
-    @change(ticket=NATURAL)
+    @change(roles.CANCEL, ticket=NATURAL)
     def cancel(self, context: Context, ticket: int) -> str:
         """Withdraw a waiting request.
 

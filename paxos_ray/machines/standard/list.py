@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Generic, cast
 
 from paxos_ray.machines.context import Context
@@ -10,6 +11,7 @@ from paxos_ray.machines.errors import OutOfRange, island_full
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import Standard, check_quota
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.values.argument_kinds import INTEGER, PLAIN, SEVERAL, V, maybe
@@ -44,7 +46,7 @@ class List(Standard, Generic[V]):
         self._rows: Pages[int, tuple[V]] = Pages()  # keyed by consecutive numbers
         self._first = 0  # the number of the first value, or of the next one if there is none
 
-    @change(value=PLAIN)
+    @change(roles.WRITE, value=PLAIN)
     def append(self, context: Context, value: V) -> int:
         """Add a value to the end and return the new length.
 
@@ -57,7 +59,7 @@ class List(Standard, Generic[V]):
         context.publish(("added", index, value))
         return index + 1
 
-    @change(values=SEVERAL)
+    @change(roles.WRITE, values=SEVERAL)
     def extend(self, context: Context, values: Sequence[V]) -> int:
         """Atomically add several values to the end and return the new length.
 
@@ -68,7 +70,7 @@ class List(Standard, Generic[V]):
             self.append(context, value)
         return len(self._rows)
 
-    @change(value=PLAIN)
+    @change(roles.WRITE, value=PLAIN)
     def appendleft(self, context: Context, value: V) -> int:
         """Add a value to the front and return the new length.
 
@@ -81,7 +83,7 @@ class List(Standard, Generic[V]):
         context.publish(("added", 0, value))
         return len(self._rows)
 
-    @change()
+    @change(roles.WRITE)
     def pop(self, context: Context) -> V:
         """Remove and return the last value.
 
@@ -90,7 +92,7 @@ class List(Standard, Generic[V]):
         """
         return self._remove(context, len(self._rows) - 1)
 
-    @change()
+    @change(roles.WRITE)
     def popleft(self, context: Context) -> V:
         """Remove and return the first value.
 
@@ -101,7 +103,7 @@ class List(Standard, Generic[V]):
         self._first += 1
         return value
 
-    @change(index=INTEGER, value=PLAIN)
+    @change(roles.WRITE, index=INTEGER, value=PLAIN)
     def set(self, context: Context, index: int, value: V) -> V:
         """Replace the value at an index and return the old value.
 
@@ -120,7 +122,7 @@ class List(Standard, Generic[V]):
         context.publish(("set", number - self._first, value))
         return before
 
-    @change(start=INTEGER, end=maybe(INTEGER))
+    @change(roles.WRITE, start=INTEGER, end=maybe(INTEGER))
     def trim(self, context: Context, start: int, end: int | None = None) -> int:
         """Keep only the slice `[start:end]` and return the number of values removed.
 
@@ -138,7 +140,7 @@ class List(Standard, Generic[V]):
             context.publish(("trimmed", low, high))
         return removed
 
-    @change()
+    @change(replace(roles.WRITE, is_cleanup=True))
     def clear(self, context: Context) -> int:
         """Remove all values and return how many were removed."""
         return self.trim(context, 0, 0)

@@ -6,6 +6,7 @@ from typing import Any
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.permits import TokenGrants
 from paxos_ray.machines.values.argument_kinds import FLAG, PLAIN, POSITIVE, maybe
@@ -40,8 +41,9 @@ class Lock(TokenGrants):
     __slots__ = ()
 
     kind = "lock"
+    grant_noun = "token"
 
-    @change(lease_ms=maybe(POSITIVE), wait=FLAG, label=PLAIN)
+    @change(roles.REQUEST, lease_ms=maybe(POSITIVE), wait=FLAG, label=PLAIN)
     def acquire(
         self,
         context: Context,
@@ -67,7 +69,7 @@ class Lock(TokenGrants):
         return self.ask(context, 1, lease_ms, wait, label)
 
     @since(Feature.SHARED_LOCKS)
-    @change(lease_ms=maybe(POSITIVE), wait=FLAG, label=PLAIN)
+    @change(roles.REQUEST, lease_ms=maybe(POSITIVE), wait=FLAG, label=PLAIN)
     def share(
         self,
         context: Context,

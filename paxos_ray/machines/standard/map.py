@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Generic, cast
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from typing import Any, Final, Generic, cast
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.errors import InvalidArguments, WrongValue, island_full
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import ending_limit, first, natural, stamp_after
 from paxos_ray.machines.standard.key_index import KeyIndex, SessionKeyIndex
 from paxos_ray.machines.standard.map_entries import (
@@ -22,8 +24,9 @@ from paxos_ray.machines.standard.map_entries import (
     compare_holds,
     free_range,
 )
-from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.method_spec import change, compares, query, since
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES, within_bytes
+from paxos_ray.machines.standard.roles import Arguments, Ends
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,
     INTEGER,
@@ -50,6 +53,40 @@ _SMALL_BYTES = 1_024
 
 This value is part of `Feature.QUOTA`.
 """
+
+
+def _is_ephemeral(arguments: Arguments) -> bool:
+    return bool(arguments.get("ephemeral"))
+
+
+def _calls_in(transaction: Arguments) -> Iterator[tuple[str, Arguments]]:
+    """Yield the method and the arguments of each change in a transaction's branches."""
+    for method, *arguments in (*transaction["then"], *transaction.get("otherwise", ())):
+        if (spec := Map.changes.get(method)) is not None:
+            yield method, spec.named(arguments)
+
+
+def _puts_ephemeral(transaction: Arguments) -> bool:
+    return any(_is_ephemeral(arguments) for _, arguments in _calls_in(transaction))
+
+
+def _expected_if_different(arguments: Arguments, was_equal: bool) -> Iterator[tuple[str, Any]]:
+    if not was_equal:
+        yield arguments["key"], arguments["expected"]
+
+
+def _expected_in_transaction(transaction: Arguments, _result: Any) -> Iterator[tuple[str, Any]]:
+    for key, target, *_, value in transaction["compares"]:
+        if target == "value":
+            yield key, value
+    for method, arguments in _calls_in(transaction):
+        if method == Map.compare_and_set.__name__:
+            yield from _expected_if_different(arguments, was_equal=False)
+
+
+_PUT: Final = replace(roles.SET, holds_if=_is_ephemeral, holds_key=True)
+_DELETE_MANY: Final = replace(roles.DELETE, ends=Ends.ANY)
+_TRANSACTION: Final = replace(roles.WRITE, holds_if=_puts_ephemeral, ends=Ends.ANY)
 
 
 class Map(MapEntries, Generic[V]):
@@ -87,7 +124,13 @@ class Map(MapEntries, Generic[V]):
         self._revision = 0
         self._changed = False  # whether the current transaction has changed anything
 
-    @change(key=TEXT, value=PLAIN, ttl_ms=maybe(POSITIVE), ephemeral=FLAG)
+    @change(
+        replace(_PUT, ends=Ends.FIRST_ARGUMENT),
+        key=TEXT,
+        value=PLAIN,
+        ttl_ms=maybe(POSITIVE),
+        ephemeral=FLAG,
+    )
     def put(
         self,
         context: Context,
@@ -118,7 +161,7 @@ class Map(MapEntries, Generic[V]):
         self._finish()
         return version
 
-    @change(key=TEXT, value=PLAIN, ttl_ms=maybe(POSITIVE), ephemeral=FLAG)
+    @change(_PUT, key=TEXT, value=PLAIN, ttl_ms=maybe(POSITIVE), ephemeral=FLAG)
     def put_if_absent(
         self,
         context: Context,
@@ -142,7 +185,7 @@ class Map(MapEntries, Generic[V]):
             return None
         return self.put(context, key, value, ttl_ms, ephemeral)
 
-    @change(key=TEXT, version=NATURAL, value=PLAIN, ttl_ms=maybe(POSITIVE), ephemeral=FLAG)
+    @change(_PUT, key=TEXT, version=NATURAL, value=PLAIN, ttl_ms=maybe(POSITIVE), ephemeral=FLAG)
     def put_if_version(
         self,
         context: Context,
@@ -168,7 +211,8 @@ class Map(MapEntries, Generic[V]):
             return None
         return self.put(context, key, value, ttl_ms, ephemeral)
 
-    @change(key=TEXT, expected=PLAIN, new=PLAIN)
+    @compares(_expected_if_different)
+    @change(roles.SET, key=TEXT, expected=PLAIN, new=PLAIN)
     def compare_and_set(self, context: Context, key: str, expected: V, new: V) -> bool:
         """Set a key's value only if the key exists and has the expected value.
 
@@ -190,7 +234,7 @@ class Map(MapEntries, Generic[V]):
         self._revise(context, key, row, new)
         return True
 
-    @change(key=TEXT, by=INTEGER)
+    @change(roles.WRITE, key=TEXT, by=INTEGER)
     def increment(self, context: Context, key: str, by: int = 1) -> int:
         """Add to a key's integer value and return the new value.
 
@@ -213,7 +257,7 @@ class Map(MapEntries, Generic[V]):
         self._revise(context, key, row, total)
         return total
 
-    @change(key=TEXT, version=maybe(POSITIVE))
+    @change(replace(roles.DELETE, ends=Ends.FIRST_ARGUMENT), key=TEXT, version=maybe(POSITIVE))
     def delete(self, context: Context, key: str, version: int | None = None) -> bool:
         """Delete a key and return whether it was deleted.
 
@@ -228,7 +272,7 @@ class Map(MapEntries, Generic[V]):
         self._finish()
         return True
 
-    @change(start=TEXT, end=maybe(TEXT))
+    @change(_DELETE_MANY, start=TEXT, end=maybe(TEXT))
     def delete_range(self, context: Context, start: str = "", end: str | None = None) -> int:
         """Delete a range of keys and return how many were deleted.
 
@@ -253,7 +297,7 @@ class Map(MapEntries, Generic[V]):
         self._finish()
         return count
 
-    @change(prefix=TEXT)
+    @change(_DELETE_MANY, prefix=TEXT)
     def delete_prefix(self, context: Context, prefix: str) -> int:
         """Delete all keys with a prefix and return how many were deleted.
 
@@ -262,7 +306,7 @@ class Map(MapEntries, Generic[V]):
         """
         return self.delete_range(context, prefix, prefix_end(prefix))
 
-    @change(key=TEXT, ttl_ms=maybe(POSITIVE))
+    @change(roles.SET, key=TEXT, ttl_ms=maybe(POSITIVE))
     def touch(self, context: Context, key: str, ttl_ms: Duration | None = None) -> bool:
         """Reset a key's time to live and return whether the key exists.
 
@@ -280,7 +324,8 @@ class Map(MapEntries, Generic[V]):
         self._store(key, row, (row[0], row[1], row[2], expires, row[4]))
         return True
 
-    @change(compares=_SEQUENCE, then=_SEQUENCE, otherwise=_SEQUENCE)
+    @compares(_expected_in_transaction)
+    @change(_TRANSACTION, compares=_SEQUENCE, then=_SEQUENCE, otherwise=_SEQUENCE)
     def transaction(
         self,
         context: Context,

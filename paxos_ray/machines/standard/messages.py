@@ -96,6 +96,7 @@ class ObjectMessages(Standard):
 
     kind = "messages"
     since = Feature.DURABLE_ACTORS
+    has_roles = False
 
     def __init__(self) -> None:
         self._dead: Table[int, DeadRow] = Table(DeadRow, opaque=True)

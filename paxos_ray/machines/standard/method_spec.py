@@ -2,9 +2,9 @@
 
 A method that changes the state has the signature `(self, context, …)` and is decorated with
 `@change`. A read-only method has the signature `(self, …)` and is decorated with `@query`. Both
-decorators take the kind of each argument as a keyword. A call with invalid arguments raises
-`InvalidArguments` before the method runs. These error messages are replicated, so they can change
-only with a feature level.
+decorators take the kind of each argument as a keyword, and `@change` also takes the method's role
+(see `roles`). A call with invalid arguments raises `InvalidArguments` before the method runs. These
+error messages are replicated, so they can change only with a feature level.
 
 The keyword-only parameters of a change are its *fields*. Each field has a default, and a call
 passes only the non-default fields, in a dict after its other arguments. A change can therefore gain
@@ -16,12 +16,13 @@ reject it.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple, TypeVar
 
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.roles import Arguments, Role
 from paxos_ray.machines.values.argument_kinds import ArgumentKind
 from paxos_ray.machines.values.checks import in_milliseconds, native
 from paxos_ray.machines.values.convert import converted
@@ -30,10 +31,16 @@ from paxos_ray.machines.values.reprs import describe_argument
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 CHANGE_MARK, QUERY_MARK, _SINCE_MARK = "change_of", "query_of", "since"
-_FIELDS_MARK = "fields_since"
+_FIELDS_MARK, _ROLE_MARK, _COMPARES_MARK = "fields_since", "role", "compares"
 """The attributes that the decorators set on a function."""
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+ComparedValues = Callable[[Arguments, Any], Iterable[tuple[Any, Any]]]
+"""Takes a call's arguments and result, and yields the values that may differ from stored ones.
+
+Each comes as `(key, value)`, with None as the key in an object without keys.
+"""
 
 
 class FieldSpec(NamedTuple):
@@ -57,6 +64,7 @@ class MethodSpec:
         fields: The keyword-only options, which count as neither parameters nor arguments.
     """
 
+    # Handles' methods are pickled with their spec, which other releases must be able to load.
     __slots__ = (
         *("_checks", "fields", "function", "least", "most", "name", "parameters", "signature"),
         "since",
@@ -95,6 +103,20 @@ class MethodSpec:
         self._checks = [
             (name, kind.description, kind.fits, kind.fits([])) for name, kind in kinds.items()
         ]
+
+    @property
+    def role(self) -> Role | None:
+        """The role of a change, if it declares one."""
+        return getattr(self.function, _ROLE_MARK, None)
+
+    @property
+    def compared_values(self) -> ComparedValues | None:
+        """What the method declares with `@compares`, if anything."""
+        return getattr(self.function, _COMPARES_MARK, None)
+
+    def named(self, arguments: Sequence[Any]) -> Arguments:
+        """Return a call's arguments by parameter name."""
+        return dict(zip(self.parameters, arguments, strict=False))
 
     def check(self, arguments: tuple[Any, ...]) -> None:
         """Raise `InvalidArguments` unless the method can be called with these arguments."""
@@ -185,9 +207,17 @@ class MethodSpec:
         )
 
 
-def change(**kinds: ArgumentKind) -> Callable[[Function], Function]:
-    """Mark a method that changes the state. `kinds` maps its parameter names to their kinds."""
-    return _marker(CHANGE_MARK, kinds)
+def change(role: Role | None = None, /, **kinds: ArgumentKind) -> Callable[[Function], Function]:
+    """Mark a method that changes the state. `kinds` maps its parameter names to their kinds.
+
+    The `role` is required unless the class sets `has_roles` to False.
+    """
+    return lambda function: _marker(_ROLE_MARK, role)(_marker(CHANGE_MARK, kinds)(function))
+
+
+def compares(values: ComparedValues) -> Callable[[Function], Function]:
+    """Mark a method that compares arguments with stored values. See `handles.outdated_values`."""
+    return _marker(_COMPARES_MARK, values)
 
 
 def query(**kinds: ArgumentKind) -> Callable[[Function], Function]:
@@ -197,12 +227,7 @@ def query(**kinds: ArgumentKind) -> Callable[[Function], Function]:
 
 def since(level: int) -> Callable[[Function], Function]:
     """Mark a method as requiring at least the given feature level."""
-
-    def decorate(function: Function) -> Function:
-        setattr(function, _SINCE_MARK, level)
-        return function
-
-    return decorate
+    return _marker(_SINCE_MARK, level)
 
 
 def fields_since(**levels: int) -> Callable[[Function], Function]:
@@ -210,9 +235,9 @@ def fields_since(**levels: int) -> Callable[[Function], Function]:
     return _marker(_FIELDS_MARK, levels)
 
 
-def _marker(mark: str, by_name: Mapping[str, object]) -> Callable[[Function], Function]:
+def _marker(mark: str, value: object) -> Callable[[Function], Function]:
     def decorate(function: Function) -> Function:
-        setattr(function, mark, by_name)
+        setattr(function, mark, value)
         return function
 
     return decorate

@@ -17,6 +17,7 @@ from typing import Any, ClassVar, NamedTuple
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, NotHeld
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import first, natural, session_of, stamp_after, whole_ms
 from paxos_ray.machines.standard.leases import GONE, WAITING, LeasedObject
 from paxos_ray.machines.standard.method_spec import change, query
@@ -105,7 +106,7 @@ class Grants(LeasedObject):
         self.end(context, number, self._released)
         self.serve(context)
 
-    @change(token=NATURAL, lease_ms=maybe(POSITIVE))
+    @change(roles.RENEW, token=NATURAL, lease_ms=maybe(POSITIVE))
     def renew(self, context: Context, token: int, lease_ms: Duration | None = None) -> int | None:
         """Renew a grant's lease.
 
@@ -234,7 +235,7 @@ class TokenGrants(Grants):
 
     __slots__ = ()
 
-    @change(token=NATURAL)
+    @change(roles.RELEASE, token=NATURAL)
     def release(self, context: Context, token: int) -> None:
         """Release a grant and serve the wait queue.
 
@@ -247,7 +248,7 @@ class TokenGrants(Grants):
         """
         self.give_back(context, token)
 
-    @change(token=NATURAL)
+    @change(roles.REVOKE, token=NATURAL)
     def revoke(self, context: Context, token: int) -> bool:
         """End a grant, regardless of which session holds it.
 

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import NotHeld, QueueFull
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import BySession, natural, session_of, whole_ms
 from paxos_ray.machines.standard.leases import GONE, WAITING
 from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.queue_items import PRODUCE, RELEASE_WITH_DATA, REMOVE
 from paxos_ray.machines.standard.queue_jobs import DEAD, Jobs, ready_at
 from paxos_ray.machines.values.argument_kinds import (
     DELAY,
@@ -55,6 +58,9 @@ KeptRequest = tuple[int, int | None, int]
 """A kept request: `(keep_ms, expires, bytes)`. `expires` is None until it is answered."""
 
 
+_REQUEST: Final = replace(PRODUCE, holds_if=lambda arguments: arguments.get("keep_ms") is None)
+
+
 class Queue(Jobs[V]):
     """`request` adds an item whose result is returned to the requesting session.
 
@@ -69,6 +75,7 @@ class Queue(Jobs[V]):
     __slots__ = ("_kept", "_kept_bytes", "_request_by_item", "_requests")
 
     kind = "queue"
+    grant_noun = "delivery"
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,7 +85,7 @@ class Queue(Jobs[V]):
         self._kept_bytes = 0
 
     @since(Feature.QUEUE_JOBS)
-    @change(value=PLAIN, priority=INTEGER, delay_ms=maybe(DELAY))
+    @change(_REQUEST, value=PLAIN, priority=INTEGER, delay_ms=maybe(DELAY))
     def request(
         self, context: Context, value: V, priority: int = 0, delay_ms: Duration | None = None
     ) -> int:
@@ -95,7 +102,7 @@ class Queue(Jobs[V]):
         return number
 
     @since(Feature.KEPT_REQUESTS)
-    @change(value=PLAIN, priority=INTEGER, delay_ms=maybe(DELAY), keep_ms=maybe(POSITIVE))
+    @change(_REQUEST, value=PLAIN, priority=INTEGER, delay_ms=maybe(DELAY), keep_ms=maybe(POSITIVE))
     def request_kept(
         self,
         context: Context,
@@ -133,7 +140,7 @@ class Queue(Jobs[V]):
         return number
 
     @since(Feature.QUEUE_JOBS)
-    @change(delivery=NATURAL, result=PLAIN)
+    @change(RELEASE_WITH_DATA, delivery=NATURAL, result=PLAIN)
     def answer(self, context: Context, delivery: int, result: Any) -> None:
         """Acknowledge a delivery and provide a result for the item's requester, if any.
 
@@ -180,7 +187,7 @@ class Queue(Jobs[V]):
         return GONE, None
 
     @since(Feature.QUEUE_JOBS)
-    @change(number=NATURAL, give_up=FLAG)
+    @change(replace(roles.MANAGE, is_cleanup=True), number=NATURAL, give_up=FLAG)
     def collect(self, context: Context, number: int, give_up: bool = False) -> tuple[str, Any]:
         """Return a request's `outcome`, and end the request if it is finished.
 
@@ -207,7 +214,7 @@ class Queue(Jobs[V]):
 
     # -- the whole queue ----------------------------------------------------------------------
 
-    @change()
+    @change(REMOVE)
     def clear(self, context: Context) -> int:
         """Remove all items except taken and dead ones, and return how many were removed."""
         requested = [id for id in self._request_by_item if id in self._items]

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Generic
+from dataclasses import replace
+from typing import Any, Final, Generic
 
 from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.errors import ConfiguredOtherwise, NotHeld, QueueFull
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import (
     check_quota,
     ending_limit,
@@ -20,6 +22,7 @@ from paxos_ray.machines.standard.base import (
 )
 from paxos_ray.machines.standard.leases import GONE, WAITING, LeasedObject
 from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,
     INTEGER,
@@ -53,6 +56,12 @@ The session holds the item until the stamp `expires` or, if that is None, until 
 
 ItemWaiter = tuple[tuple[int, ...], int | None]
 """A request that is waiting for an item: `(session, lease_ms)`."""
+
+
+PRODUCE: Final = roles.MANAGE
+ADJUST: Final = roles.MANAGE
+REMOVE: Final = replace(ADJUST, is_cleanup=True, ends=Ends.ANY)
+RELEASE_WITH_DATA: Final = replace(roles.RELEASE, is_cleanup=False)
 
 
 class Items(LeasedObject, Generic[V]):
@@ -105,7 +114,7 @@ class Items(LeasedObject, Generic[V]):
         self._due_by_id: Pages[int, int] = Pages()  # delayed items, as id -> due
         self._taken_items: dict[int, Item] = {}  # taken items, by ID
 
-    @change(limit=maybe(POSITIVE))
+    @change(roles.CONFIGURE, limit=maybe(POSITIVE))
     def configure(self, context: Context, limit: int | None) -> bool:
         """Set the queue's capacity, unless it is already configured.
 
@@ -127,7 +136,7 @@ class Items(LeasedObject, Generic[V]):
         self.resize(context, limit)
         return True
 
-    @change(limit=maybe(POSITIVE))
+    @change(ADJUST, limit=maybe(POSITIVE))
     def resize(self, context: Context, limit: int | None) -> int | None:
         """Change the queue's capacity and return the previous limit.
 
@@ -142,7 +151,7 @@ class Items(LeasedObject, Generic[V]):
             context.publish(("room",), "room")
         return before
 
-    @change(value=PLAIN, priority=INTEGER)
+    @change(PRODUCE, value=PLAIN, priority=INTEGER)
     def put(self, context: Context, value: V, priority: int = 0) -> int:
         """Add an item without waiting for capacity and return its ID.
 
@@ -157,7 +166,7 @@ class Items(LeasedObject, Generic[V]):
         self.serve(context)
         return id
 
-    @change(lease_ms=maybe(POSITIVE), wait=FLAG)
+    @change(roles.REQUEST, lease_ms=maybe(POSITIVE), wait=FLAG)
     def take(
         self, context: Context, lease_ms: Duration | None = None, wait: bool = True
     ) -> tuple[bool, int | None, tuple[int, V, int, int] | None]:
@@ -185,7 +194,7 @@ class Items(LeasedObject, Generic[V]):
             return False, number, None
         return True, number, self._deliver(number, session, lease_ms, context.stamp)
 
-    @change(delivery=NATURAL)
+    @change(roles.RELEASE, delivery=NATURAL)
     def acknowledge(self, context: Context, delivery: int) -> None:
         """Mark an item as done and remove it from the queue.
 
@@ -198,7 +207,7 @@ class Items(LeasedObject, Generic[V]):
         """
         self._done(context, delivery)
 
-    @change(delivery=NATURAL)
+    @change(roles.RELEASE, delivery=NATURAL)
     def release(self, context: Context, delivery: int) -> None:
         """Return a taken item to the queue.
 
@@ -212,7 +221,7 @@ class Items(LeasedObject, Generic[V]):
         self._return(context, delivery)
         self.serve(context)
 
-    @change(delivery=NATURAL, lease_ms=maybe(POSITIVE))
+    @change(roles.RENEW, delivery=NATURAL, lease_ms=maybe(POSITIVE))
     def renew(
         self, context: Context, delivery: int, lease_ms: Duration | None = None
     ) -> int | None:
@@ -236,7 +245,7 @@ class Items(LeasedObject, Generic[V]):
         self.held[delivery] = session, id, expires
         return expires
 
-    @change()
+    @change(REMOVE)
     def clear(self, context: Context) -> int:
         """Remove all items that are not taken and return how many were removed."""
         was_full, dropped = self._is_full(), len(self._items)

@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, QueueFull
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import first, natural, stamp_after
 from paxos_ray.machines.standard.leases import GONE
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.standard.queue_items import TAKEN, Item, Items
+from paxos_ray.machines.standard.queue_items import (
+    ADJUST,
+    PRODUCE,
+    RELEASE_WITH_DATA,
+    REMOVE,
+    TAKEN,
+    Item,
+    Items,
+)
+from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.argument_kinds import (
     DELAY,
     FLAG,
@@ -55,7 +66,7 @@ class Jobs(Items[V]):
     # -- putting and returning ----------------------------------------------------------------
 
     @since(Feature.QUEUE_JOBS)
-    @change(value=PLAIN, delay_ms=DELAY, priority=INTEGER)
+    @change(PRODUCE, value=PLAIN, delay_ms=DELAY, priority=INTEGER)
     def put_later(self, context: Context, value: V, delay_ms: Duration, priority: int = 0) -> int:
         """Add an item that can be taken only after a delay and return its ID.
 
@@ -72,7 +83,7 @@ class Jobs(Items[V]):
         return id
 
     @since(Feature.QUEUE_JOBS)
-    @change(values=SEVERAL, priority=INTEGER, delay_ms=maybe(DELAY))
+    @change(PRODUCE, values=SEVERAL, priority=INTEGER, delay_ms=maybe(DELAY))
     def put_many(
         self,
         context: Context,
@@ -102,7 +113,13 @@ class Jobs(Items[V]):
         return ids
 
     @since(Feature.QUEUE_JOBS)
-    @change(delivery=NATURAL, delay_ms=maybe(DELAY), priority=maybe(INTEGER), reason=PLAIN)
+    @change(
+        RELEASE_WITH_DATA,
+        delivery=NATURAL,
+        delay_ms=maybe(DELAY),
+        priority=maybe(INTEGER),
+        reason=PLAIN,
+    )
     def retry(
         self,
         context: Context,
@@ -132,7 +149,7 @@ class Jobs(Items[V]):
         self.serve(context)
 
     @since(Feature.QUEUE_UNTAKE)
-    @change(delivery=NATURAL)
+    @change(roles.RELEASE, delivery=NATURAL)
     def untake(self, context: Context, delivery: int) -> None:
         """Return a taken item to the queue without counting the delivery as an attempt.
 
@@ -147,7 +164,7 @@ class Jobs(Items[V]):
         self.serve(context)
 
     @since(Feature.QUEUE_REMOVE)
-    @change(id=NATURAL)
+    @change(REMOVE, id=NATURAL)
     def remove(self, context: Context, id: int) -> str:
         """Delete an item that is ready, delayed or dead.
 
@@ -175,7 +192,7 @@ class Jobs(Items[V]):
         return REMOVED
 
     @since(Feature.QUEUE_REMOVE)
-    @change(ticket=NATURAL)
+    @change(roles.CANCEL, ticket=NATURAL)
     def cancel_unless_id(self, context: Context, ticket: int) -> str:
         """Cancel a request like `cancel`, given a number that might not be a ticket.
 
@@ -199,7 +216,7 @@ class Jobs(Items[V]):
     # -- deliveries that may not arrive -------------------------------------------------------
 
     @since(Feature.QUEUE_CONFIRM)
-    @change(lease_ms=maybe(POSITIVE), wait=FLAG)
+    @change(roles.REQUEST, lease_ms=maybe(POSITIVE), wait=FLAG)
     def claim(
         self, context: Context, lease_ms: Duration | None = None, wait: bool = True
     ) -> tuple[bool, int | None, tuple[int, V, int, int] | None]:
@@ -214,7 +231,7 @@ class Jobs(Items[V]):
         return taken, number, item
 
     @since(Feature.QUEUE_CONFIRM)
-    @change(ticket=NATURAL)
+    @change(replace(roles.CANCEL, ends=Ends.NOTHING), ticket=NATURAL)
     def confirm(self, context: Context, ticket: int) -> str:
         """End the wait for a `claim`, like `cancel`.
 
@@ -228,7 +245,7 @@ class Jobs(Items[V]):
     # -- items that fail ----------------------------------------------------------------------
 
     @since(Feature.QUEUE_JOBS)
-    @change(attempts=maybe(POSITIVE))
+    @change(ADJUST, attempts=maybe(POSITIVE))
     def limit_attempts(self, context: Context, attempts: int | None) -> int | None:
         """Set how many times an item can be taken before it is marked dead.
 
@@ -244,7 +261,7 @@ class Jobs(Items[V]):
         return before
 
     @since(Feature.QUEUE_JOBS)
-    @change(delivery=NATURAL, reason=PLAIN)
+    @change(RELEASE_WITH_DATA, delivery=NATURAL, reason=PLAIN)
     def bury(self, context: Context, delivery: int, reason: Any = None) -> None:
         """Mark a taken item as dead immediately, for a job that can never succeed.
 
@@ -260,7 +277,7 @@ class Jobs(Items[V]):
         self._mark_dead(context, id, self._taken_items.pop(id), reason)
 
     @since(Feature.QUEUE_JOBS)
-    @change(id=maybe(NATURAL))
+    @change(ADJUST, id=maybe(NATURAL))
     def revive(self, context: Context, id: int | None = None) -> int:
         """Requeue dead items, even if the queue is full, and reset their attempt counts.
 
@@ -278,7 +295,7 @@ class Jobs(Items[V]):
         return len(dead)
 
     @since(Feature.QUEUE_JOBS)
-    @change(id=maybe(NATURAL))
+    @change(ADJUST, id=maybe(NATURAL))
     def drop(self, context: Context, id: int | None = None) -> int:
         """Delete dead items and return how many were deleted.
 

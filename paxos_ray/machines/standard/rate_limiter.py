@@ -16,6 +16,7 @@ therefore goes through these stages:
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import islice
 from math import ceil
 from sys import maxsize
@@ -26,6 +27,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import ConfiguredOtherwise, InvalidArguments
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import (
     MAX_ENDED_PER_ENTRY,
     BySession,
@@ -107,7 +109,7 @@ class RateLimiter(Standard):
         self._by_time: Pages[tuple[int, str], None] = Pages()  # the keys of `_uses`, reversed
         self._owned = BySession()
 
-    @change(rate=POSITIVE, period_s=_PERIOD)
+    @change(roles.CONFIGURE, rate=POSITIVE, period_s=_PERIOD)
     def configure(self, context: Context, rate: int, period_s: Duration) -> bool:
         """Set the rate, unless it is already configured.
 
@@ -134,7 +136,7 @@ class RateLimiter(Standard):
             )
         return False
 
-    @change(rate=POSITIVE, period_s=_PERIOD)
+    @change(roles.MANAGE, rate=POSITIVE, period_s=_PERIOD)
     def resize(self, context: Context, rate: int, period_s: Duration) -> tuple[int, float] | None:
         """Change the rate and return the previous `limit`.
 
@@ -158,7 +160,7 @@ class RateLimiter(Standard):
                 self._serve(context, key)
         return before
 
-    @change(amount=POSITIVE, key=TEXT, wait=FLAG)
+    @change(roles.MANAGE, amount=POSITIVE, key=TEXT, wait=FLAG)
     def acquire(
         self, context: Context, amount: int = 1, key: str = "", wait: bool = True
     ) -> tuple[bool, int | None, int | None]:
@@ -188,7 +190,7 @@ class RateLimiter(Standard):
         self._add(self._last, Request(tuple(context.session), key, amount, stage))
         return is_granted, self._last, None
 
-    @change(amount=POSITIVE, key=TEXT)
+    @change(roles.MANAGE, amount=POSITIVE, key=TEXT)
     def estimate(self, context: Context, amount: int, key: str) -> int:
         """Return the earliest time at which a new request could be granted, in ms from now.
 
@@ -211,7 +213,7 @@ class RateLimiter(Standard):
             delay_ms = self._lifetime_ms
         return delay_ms + periods * self._lifetime_ms
 
-    @change(ticket=NATURAL)
+    @change(roles.USE, ticket=NATURAL)
     def claim(self, context: Context, ticket: int) -> str:
         """Claim a grant and return `"granted"`. If there is no grant, behave like `cancel`."""
         request = self._own_request(context, ticket)
@@ -220,14 +222,14 @@ class RateLimiter(Standard):
         self._requests[ticket] = tuple(request._replace(stage=CLAIMED))
         return GRANTED
 
-    @change(ticket=NATURAL)
+    @change(roles.USE, ticket=NATURAL)
     def report(self, context: Context, ticket: int) -> None:
         """Start the period of a claimed grant, which the caller has now received."""
         request = self._own_request(context, ticket)
         if request is not None and request.stage == CLAIMED:
             self._use(context, ticket)
 
-    @change(ticket=NATURAL)
+    @change(replace(roles.USE, is_cleanup=True), ticket=NATURAL)
     def cancel(self, context: Context, ticket: int) -> str:
         """Withdraw one of this session's requests before it is used. `acquire` does this for you.
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import ConfiguredOtherwise
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.permits import TokenGrants
 from paxos_ray.machines.values.argument_kinds import FLAG, PLAIN, POSITIVE, maybe
@@ -26,13 +27,14 @@ class Semaphore(TokenGrants):
     __slots__ = ("_configured",)
 
     kind = "semaphore"
+    grant_noun = "token"
     _has_many_permits = True
 
     def __init__(self) -> None:
         super().__init__()
         self._configured = False
 
-    @change(permits=POSITIVE)
+    @change(roles.CONFIGURE, permits=POSITIVE)
     def configure(self, context: Context, permits: int) -> bool:
         """Set the number of permits, unless it is already configured.
 
@@ -57,7 +59,7 @@ class Semaphore(TokenGrants):
         self.resize(context, permits)
         return True
 
-    @change(permits=POSITIVE)
+    @change(roles.MANAGE, permits=POSITIVE)
     def resize(self, context: Context, permits: int) -> int:
         """Change the number of permits and return the previous number.
 
@@ -74,7 +76,7 @@ class Semaphore(TokenGrants):
         self.serve(context)
         return before
 
-    @change(permits=POSITIVE, lease_ms=maybe(POSITIVE), wait=FLAG, label=PLAIN)
+    @change(roles.REQUEST, permits=POSITIVE, lease_ms=maybe(POSITIVE), wait=FLAG, label=PLAIN)
     def acquire(
         self,
         context: Context,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from paxos_ray.machines.context import Context
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import Standard, natural
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.values.argument_kinds import NATURAL, POSITIVE
@@ -20,7 +21,7 @@ class Sequence(Standard):
     def __init__(self) -> None:
         self._next = 1
 
-    @change(count=POSITIVE)
+    @change(roles.SET, count=POSITIVE)  # repeating it only leaves a gap
     def reserve(self, context: Context, count: int = 1) -> int:
         """Reserve consecutive numbers and return the first one.
 
@@ -33,7 +34,7 @@ class Sequence(Standard):
         self._next += count
         return first
 
-    @change(least=NATURAL)
+    @change(roles.SET, least=NATURAL)
     def advance(self, context: Context, least: int) -> int:
         """Skip ahead and return the next number to be issued.
 

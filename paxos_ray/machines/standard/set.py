@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Generic
 
 from paxos_ray.machines.context import MANY_EVENTS, Context
@@ -10,9 +10,11 @@ from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.paging.weighing import Weighing
+from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import Standard, check_quota, first, natural
-from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.standard.method_spec import change, compares, query
 from paxos_ray.machines.standard.page_limit import within_bytes
+from paxos_ray.machines.standard.roles import Arguments
 from paxos_ray.machines.values.argument_kinds import NATURAL, PLAIN, POSITIVE, SEVERAL, V, maybe
 from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.limits import all_plain
@@ -26,6 +28,14 @@ Any other value is keyed by its canonical bytes, because Python considers `True`
 """
 
 _INDEX_BYTES = 50  # per value
+
+
+def _value(arguments: Arguments, _result: Any) -> Iterator[tuple[None, Any]]:
+    yield None, arguments["value"]
+
+
+def _values(arguments: Arguments, _result: Any) -> Iterator[tuple[None, Any]]:
+    return ((None, value) for value in arguments["values"])
 
 
 class Set(Standard, Generic[V]):
@@ -47,7 +57,8 @@ class Set(Standard, Generic[V]):
         self._values: Pages[int, tuple[V]] = Pages()  # keyed by number
         self._numbers: dict[Any, int] = {}
 
-    @change(value=PLAIN)
+    @compares(_value)
+    @change(roles.SET, value=PLAIN)
     def add(self, context: Context, value: V) -> bool:
         """Add a value and return whether it was new.
 
@@ -63,7 +74,8 @@ class Set(Standard, Generic[V]):
         context.publish(("added", value), value)
         return True
 
-    @change(values=SEVERAL)
+    @compares(_values)
+    @change(roles.SET, values=SEVERAL)
     def add_many(self, context: Context, values: Sequence[V]) -> int:
         """Atomically add several values and return how many were new.
 
@@ -72,7 +84,8 @@ class Set(Standard, Generic[V]):
         """
         return sum([self.add(context, value) for value in values])
 
-    @change(value=PLAIN)
+    @compares(_value)
+    @change(roles.DELETE, value=PLAIN)
     def remove(self, context: Context, value: V) -> bool:
         """Remove a value and return whether the set contained it.
 
@@ -86,7 +99,8 @@ class Set(Standard, Generic[V]):
         context.publish(("removed", stored), stored)
         return True
 
-    @change(values=SEVERAL)
+    @compares(_values)
+    @change(roles.DELETE, values=SEVERAL)
     def remove_many(self, context: Context, values: Sequence[V]) -> int:
         """Atomically remove several values and return how many the set contained.
 
@@ -95,7 +109,7 @@ class Set(Standard, Generic[V]):
         """
         return sum([self.remove(context, value) for value in values])
 
-    @change()
+    @change(roles.DELETE)
     def clear(self, context: Context) -> int:
         """Remove all values and return how many were removed."""
         count = len(self._values)
@@ -108,6 +122,7 @@ class Set(Standard, Generic[V]):
         self._values, self._numbers = Pages(), {}
         return count
 
+    @compares(_value)
     @query(value=PLAIN)
     def contains(self, value: V) -> bool:
         """Return whether the set contains a value.

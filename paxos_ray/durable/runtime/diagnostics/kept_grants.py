@@ -42,7 +42,7 @@ def warn_of_kept_grants(attempt: Attempt, outcome: Entry, warn: Callable[[str], 
     """
     kinds = end_step(attempt.context)
     for kind in kinds if outcome.kind == RESULT else ():
-        grant, remedy = _GRANTS[kind]
+        grant, remedy = _GRANTS.get(kind, (f"a grant of a {kind}", "Release it within the step"))
         owner = _IN_PROCESS if attempt.is_detached else _IN_HOST
         warn(
             f"the step {attempt.method} returned while holding {grant}. What a step holds belongs "
