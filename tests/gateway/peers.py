@@ -14,6 +14,7 @@ from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines import frames
 from paxos_ray.lines import gateway_protocol as protocol
 from paxos_ray.lines.handshake import REPLY_BYTES, Handshake
+from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.wire.signing import credentials_of
 from tests.support.gateways import SECRET
 from tests.support.soon import SOON_S, until
@@ -26,7 +27,7 @@ class HeldCalls(Upstream, Channel):
 
     def __init__(self):
         super().__init__("shop")
-        self.welcome = GatewayWelcome("root", has_secret=False, python="3.0")
+        self.welcome = GatewayWelcome("root", has_secret=False, python=PYTHON)
         self.calls = []
 
     async def run(self):
