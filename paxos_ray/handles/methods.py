@@ -43,6 +43,7 @@ from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import REGISTRY, unqualified
 from paxos_ray.machines.pickling.result_size import result_size
+from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, PaxosError
 
@@ -284,8 +285,9 @@ class Method(Identified, Generic[T]):
         is_keyed = not self._is_query and accepts_step_key(*operation[1:])
         if not is_keyed:
             return None
+        is_optional = declaration_of(operation[1]).role.is_key_optional
         key: IdempotencyKey | None = step._key_for_call(
-            self._client.island_id, (self, args, kwargs)
+            self._client.island_id, (self, args, kwargs), is_optional
         )
         return key
 

@@ -56,23 +56,23 @@ queue.bury                session grant followed
 queue.cancel              session grant followed cleanup
 queue.cancel_unless_id    session grant followed cleanup
 queue.claim               session held grant followed
-queue.clear               followed cleanup
+queue.clear               keyed ordered followed cleanup
 queue.collect             cleanup
 queue.configure           cleanup
 queue.confirm             session grant cleanup
-queue.drop
+queue.drop                keyed ordered
 queue.limit_attempts
-queue.put
-queue.put_later
-queue.put_many
+queue.put                 keyed unsafe ordered
+queue.put_later           keyed unsafe ordered
+queue.put_many            keyed unsafe ordered
 queue.release             session grant followed cleanup
-queue.remove              followed cleanup
+queue.remove              keyed ordered followed cleanup
 queue.renew               session held grant cleanup
-queue.request             session held
-queue.request_kept        session held
-queue.resize
+queue.request             ordered session held
+queue.request_kept        ordered session held
+queue.resize              keyed ordered
 queue.retry               session grant followed
-queue.revive
+queue.revive              keyed ordered
 queue.take                session held grant followed
 queue.untake              session grant followed cleanup
 rate_limiter.acquire
@@ -142,7 +142,7 @@ def test_a_released_method_keeps_its_traits(method):
             ([], [("put", "k", 1), ("get", "k")]),
             "keyed unsafe ordered followed compares",
         ),
-        ("queue.request_kept", (1, 0, None, 1_000), ""),
+        ("queue.request_kept", (1, 0, None, 1_000), "keyed unsafe ordered"),
         ("increment", (1,), "keyed unsafe ordered"),
         ("release", (b"a call to a replicated class",), "keyed unsafe ordered"),
         ("actors.claim", (), "ordered cleanup"),

@@ -150,11 +150,14 @@ class CallingStep(CallingContext):
 
     # -- calls that must be applied once --------------------------------------------------------
 
-    def _key_for_call(self, island: IslandId, call: Call) -> IdempotencyKey | None:
+    def _key_for_call(
+        self, island: IslandId, call: Call, is_optional: bool = False
+    ) -> IdempotencyKey | None:
         """Return an idempotency key for a call that has none.
 
         Later attempts receive the same key for the same call. Returns None if the step's options
-        disable keys. Can raise `TooLarge` or the errors of `_id_for`.
+        disable keys, or if the step has used up its optional keys, which are counted separately.
+        Can raise `TooLarge` or the errors of `_id_for`.
         """
         raise NotImplementedError
 

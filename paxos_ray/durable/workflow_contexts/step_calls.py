@@ -74,13 +74,14 @@ class StepCalls(ContextOfRun, CallingStep):
     `StepContext` adds what the step function itself uses: output, checkpoints and retry delays.
     """
 
-    __slots__ = ("_attempt", "_changed_calls", "_queries")
+    __slots__ = ("_attempt", "_changed_calls", "_optional_keys", "_queries")
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
         super().__init__(group, invocation)
         self._attempt = attempt
         self._changed_calls: ChangedCalls | None = None  # `StepRunner` sets it
         self._queries: set[Response[Any]] = set()  # the pending calls that are queries
+        self._optional_keys = 0
         self._is_holder = attempt.step.holds
 
     @property
@@ -140,10 +141,15 @@ class StepCalls(ContextOfRun, CallingStep):
         self._attempt.step.is_new = False  # keep its keys: the first copy may arrive late
         return True
 
-    def _key_for_call(self, island: IslandId, call: Call) -> IdempotencyKey | None:
+    def _key_for_call(
+        self, island: IslandId, call: Call, is_optional: bool = False
+    ) -> IdempotencyKey | None:
         if not self._attempt.step.options.idempotency_keys:
             return None
-        if len(self._attempt.keys) >= MAX_KEYS:
+        if is_optional:
+            if not self._count_optional_key():
+                return None
+        elif len(self._attempt.keys) - self._optional_keys >= MAX_KEYS:
             raise TooLarge(
                 f"a step can make at most {MAX_KEYS:,} calls that get idempotency keys: use "
                 "several steps, or step.options(idempotency_keys=False)"
@@ -156,6 +162,18 @@ class StepCalls(ContextOfRun, CallingStep):
         return IdempotencyKey(
             with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
         )
+
+    def _count_optional_key(self) -> bool:
+        """Count a key against the separate limit for queue calls. Returns False at the limit."""
+        with self._lock:
+            if self._optional_keys < MAX_KEYS:
+                self._optional_keys += 1
+                return True
+        self._group.warn(
+            f"the step {self._attempt.method} made more than {MAX_KEYS:,} calls to queues. The "
+            "rest are not deduplicated if it runs again: use put_many, or several steps"
+        )
+        return False
 
     def _refusals(self) -> Collection[str]:
         return self._attempt.step.refusals

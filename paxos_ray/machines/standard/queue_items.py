@@ -58,8 +58,8 @@ ItemWaiter = tuple[tuple[int, ...], int | None]
 """A request that is waiting for an item: `(session, lease_ms)`."""
 
 
-PRODUCE: Final = roles.MANAGE
-ADJUST: Final = roles.MANAGE
+PRODUCE: Final = replace(roles.WRITE, is_key_optional=True)
+ADJUST: Final = replace(roles.SET, is_key_optional=True)
 REMOVE: Final = replace(ADJUST, is_cleanup=True, ends=Ends.ANY)
 RELEASE_WITH_DATA: Final = replace(roles.RELEASE, is_cleanup=False)
 

@@ -245,7 +245,7 @@ class Jobs(Items[V]):
     # -- items that fail ----------------------------------------------------------------------
 
     @since(Feature.QUEUE_JOBS)
-    @change(ADJUST, attempts=maybe(POSITIVE))
+    @change(roles.MANAGE, attempts=maybe(POSITIVE))  # sent whenever a handle is created
     def limit_attempts(self, context: Context, attempts: int | None) -> int | None:
         """Set how many times an item can be taken before it is marked dead.
 

@@ -65,6 +65,8 @@ class Role:
     Attributes:
         is_repeatable: Whether a second application is harmless, so that a call without an
             idempotency key needs no warning.
+        is_key_optional: Whether a step that makes too many such calls continues without keys
+            instead of failing. Only for methods whose calls had no keys in earlier releases.
         is_cleanup: Whether the call stores none of the caller's data, and may be needed to free
             something. A method or step can still make it after its actor was erased.
         holds_if: Returns whether a call leaves something that belongs to the session. By default,
@@ -75,6 +77,7 @@ class Role:
 
     action: Action
     is_repeatable: bool = False
+    is_key_optional: bool = False
     is_cleanup: bool = False
     holds_if: Callable[[Arguments], bool] | None = None
     holds_key: bool = False
