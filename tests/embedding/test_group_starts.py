@@ -86,12 +86,29 @@ def test_a_use_starts_only_its_group(island, use):
     assert is_dormant(island, "clerks")
 
 
+def await_supervisor(island, monkeypatch):
+    """Wait until the supervisor has decided whether to start the ledgers for another group."""
+    starts = island._running.hosts._starts
+    start_if_used = starts.start_if_used
+    decided = set()
+
+    def decide(group, *arguments):
+        is_used = group in starts._uses[Use.INDIRECT]
+        start_if_used(group, *arguments)
+        if is_used:
+            decided.add(group)
+
+    monkeypatch.setattr(starts, "start_if_used", decide)
+    until(lambda: "ledgers" in decided)
+
+
 def test_a_message_of_another_group_waits_for_the_edited_class(island, monkeypatch):
     monkeypatch.setattr(group_starts, "QUIET_S", 3_600)
     clerks = island.actors("clerks", Clerk)
     clerks[1].tell()
     asked = clerks[2].ask.remote()
-    clerks.scale(1)  # the supervisor has looked since
+    until(lambda: (clerk := clerks.inspect(2)) and clerk.running)
+    await_supervisor(island, monkeypatch)
     assert is_dormant(island)
     ledgers = island.actors("ledgers", ledger("new"))
     asked.result()
