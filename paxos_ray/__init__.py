@@ -94,7 +94,6 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.durable.workflows.run import Run as Run
     from paxos_ray.durable.workflows.run import RunFollower as RunFollower
     from paxos_ray.durable.workflows.stored import Stored as Stored
-    from paxos_ray.embedding.attach import attach as attach
     from paxos_ray.embedding.embed import embed as embed
     from paxos_ray.handles.barrier import Barrier as Barrier
     from paxos_ray.handles.barrier import Inside as Inside
@@ -195,6 +194,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.machines.replica.log_entries import LogEntry as LogEntry
     from paxos_ray.machines.replica.log_entries import LogOperation as LogOperation
     from paxos_ray.machines.values.checks import Duration as Duration
+    from paxos_ray.remote_clients.attach import attach as attach
     from paxos_ray.storage.archives.layout import ArchivedSpan as ArchivedSpan
     from paxos_ray.storage.backups.backup_file import Backup as Backup
     from paxos_ray.transport.object_refs import NestedObjectRef as NestedObjectRef
@@ -287,7 +287,7 @@ _EXPORTS = {
     ],
     "durable.workflows.run": ["Run", "RunFollower"],
     "durable.workflows.stored": ["Stored"],
-    "embedding.attach": ["attach"],
+    "remote_clients.attach": ["attach"],
     "embedding.embed": ["embed"],
     "handles.barrier": ["Barrier", "Inside"],
     "handles.counter": ["Counter"],

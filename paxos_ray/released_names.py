@@ -54,7 +54,7 @@ actors.heritage             citizen.legacy_methods              Forebear=FormerC
 actors.heritage             wire.reports                        Estate=InitialState Identity
 actors.heritage             wire.reports                        Statement=Holdings
 actors.island               island.island                       Island
-actors.island               embedding.attach                    attach
+actors.island               remote_clients.attach               attach
 actors.island               island.legacy_handles               enter
 actors.island               transport.ray_calls                 islands
 actors.keeping              wire.reports                        Digests
@@ -107,6 +107,8 @@ durable.host.state_pickling durable.states.state_pickling       _NoFinalizer sto
 durable.step_processes      durable.runtime.step_processes      StepJob
 durable.workflows.contexts  durable.workflow_contexts.run       RunContext
 durable.workflows.contexts  durable.workflow_contexts.step      StepContext
+embedding.clients.folder_client remote_clients.routing_client   folder_client
+embedding.clients.island    remote_clients.island               ClientIsland GatewayIsland
 handles.waiting             handles.steps                       NotSent
 machines.barrier            machines.standard.barrier           Barrier
 machines.counter            machines.standard.counter           Counter
@@ -190,7 +192,8 @@ def finder(released: str) -> Callable[[str], Any]:
 
 
 # Cloudpickle pickles a class by name only if its module is already in `sys.modules`.
-for _name in (f"{PACKAGE}.actors", f"{PACKAGE}.actors.standard", *NAMES):
+_PARENTS = (f"{PACKAGE}.{name}" for name in ("actors", "actors.standard", "embedding.clients"))
+for _name in (*_PARENTS, *NAMES):
     if _name.removeprefix(f"{PACKAGE}.") not in _PACKAGES:
         sys.modules[_name] = ModuleType(_name)
         vars(sys.modules[_name]).update(__getattr__=finder(_name), __path__=[])

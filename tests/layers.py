@@ -10,5 +10,5 @@ LAYERS = (
     *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
     *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "local"),
     *("testing", "lines", "transport", "citizen", "hosting", "coordinator", "island", "embedding"),
-    *("gateway", "chaos", "", "agents", "http", "cli"),
+    *("remote_clients", "gateway", "chaos", "", "agents", "http", "cli"),
 )

@@ -44,11 +44,11 @@ PUBLIC |= {"paxos_ray.island.ray_connection"}
 # Only the command reads the logs of a run.
 PUBLIC |= {"paxos_ray.island.run_logs"}
 # Only commands use the embedded island of another process.
-PUBLIC |= {"paxos_ray.embedding.stored_folder"}
+PUBLIC |= {"paxos_ray.remote_clients.stored_folder"}
 # Only the command runs a gateway. Commands read addresses as `attach` does.
 PUBLIC |= {"paxos_ray.gateway.running", "paxos_ray.wire.addresses"}
 # A command waits only briefly for its gateway.
-PUBLIC |= {"paxos_ray.embedding.clients.island"}
+PUBLIC |= {"paxos_ray.remote_clients.island"}
 # Options read paths as the API does. Its public home would load the simulator.
 PUBLIC |= {"paxos_ray.storage.paths"}
 # Sizes are written as in alarms, and control characters as in logs.
@@ -56,7 +56,7 @@ PUBLIC |= {"paxos_ray.machines.values.reprs"}
 # The phases of detached steps are worded as in the status of a run.
 PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 # The extras import the public API. Only the router follows a group by its names.
-FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.embedding.named_groups"}
+FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.remote_clients.named_groups"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {
@@ -94,7 +94,7 @@ STORE = ("schema", "holdings", "tables", "turns", "limits", "runs", "methods", "
 STORE += ("calls", "starts")  # for its callers
 
 KNOWS_RAY = {"transport", "citizen", "hosting", "coordinator", "island", "embedding", "chaos"}
-KNOWS_RAY |= {"gateway"}
+KNOWS_RAY |= {"remote_clients", "gateway"}
 # Modules that the pure layers must not import. These get the time and random numbers from their
 # caller, and never block, so the simulator can run them.
 IMPURE = {

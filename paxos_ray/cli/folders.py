@@ -16,7 +16,7 @@ from paxos_ray.cli.signals import exit_on_interrupt
 from paxos_ray.wire.addresses import is_folder as is_folder
 
 if TYPE_CHECKING:
-    from paxos_ray.embedding.stored_folder import StoredFolder
+    from paxos_ray.remote_clients.stored_folder import StoredFolder
 
 current: StoredFolder | None = None
 """The directory that the running command uses, if any."""
@@ -27,7 +27,7 @@ def opened(address: str) -> Iterator[StoredFolder]:
     """Make this directory `current` while in the context. Raises `CommandError`."""
     global current
     with exit_on_interrupt():
-        from paxos_ray.embedding.stored_folder import StoredFolder
+        from paxos_ray.remote_clients.stored_folder import StoredFolder
     folder = StoredFolder(address)
     if not os.path.isdir(folder.path):
         raise CommandError(

@@ -36,7 +36,7 @@ def opened(address: str) -> Iterator[str]:
 def attach(name: str, secret: bytes | None) -> paxos_ray.Island:
     """Attach to an island through the `current` gateway. Raises `CommandError` if it is down."""
     if name not in _attached:
-        from paxos_ray.embedding.clients.island import await_gateway
+        from paxos_ray.remote_clients.island import await_gateway
 
         assert current is not None
         try:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from paxos_ray import real_time
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import Link, ProcessLost, RemoteProcess
 from paxos_ray.client.response import Response
 from paxos_ray.retry import spawn
+from paxos_ray.wire.calls import Call
 
 AVOID_S = 2.0
 """How long a citizen is avoided after it was dropped."""
@@ -19,13 +20,15 @@ AVOID_S = 2.0
 RELAY_AFTER_S = 1.0
 """How long a lookup may take before calls go through the relay. Lookups need Ray's head node."""
 
+R = TypeVar("R")
 
-async def result_of(process: RemoteProcess, method: str, *arguments: Any, limit_s: float) -> Any:
+
+async def result_of(process: RemoteProcess, call: Call[R], limit_s: float) -> R:
     """Call a method on an island process and wait for the result.
 
     Raises the same errors as `RemoteCall`, or `TimeoutError` after `limit_s` seconds.
     """
-    response: Response[Any] = Response()
+    response: Response[R] = Response()
 
     def done(result: Any, error: Exception | None) -> None:
         if error is None:
@@ -33,7 +36,7 @@ async def result_of(process: RemoteProcess, method: str, *arguments: Any, limit_
         else:
             response.set_error(error)
 
-    process.ask(method, arguments, done)
+    process.ask(*call, done)
     async with asyncio.timeout(limit_s):
         return await response
 
@@ -58,20 +61,14 @@ class CitizenDirectory:
 
     # -- calling ------------------------------------------------------------------------------
 
-    def ask(
-        self,
-        id: str,
-        method: str,
-        arguments: tuple[Any, ...],
-        done: Callable[[Any, Exception | None], None],
-    ) -> None:
+    def ask(self, id: str, call: Call[Any], done: Callable[[Any, Exception | None], None]) -> None:
         """Call a method on a citizen. See `RemoteProcess.ask`.
 
         The call fails with `ProcessLost` if the citizen cannot be found.
         """
         process = self._processes.get(id)
         if process is not None:
-            process.ask(method, arguments, done)
+            process.ask(*call, done)
             return
 
         async def find_and_ask() -> None:
@@ -80,16 +77,16 @@ class CitizenDirectory:
             except ProcessLost as error:
                 done(None, error)
             else:
-                process.ask(method, arguments, done)
+                process.ask(*call, done)
 
         spawn(find_and_ask())
 
-    async def result_of(self, id: str, method: str, *arguments: Any, limit_s: float) -> Any:
+    async def result_of(self, id: str, call: Call[R], limit_s: float) -> R:
         """Call a method on a citizen and wait for the result.
 
         See the module-level `result_of`. Also raises `ProcessLost` if the citizen cannot be found.
         """
-        return await result_of(await self._process(id), method, *arguments, limit_s=limit_s)
+        return await result_of(await self._process(id), call, limit_s)
 
     async def _process(self, id: str) -> RemoteProcess:
         process = self._processes.get(id)

@@ -47,6 +47,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import spawn
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     InvalidArgument,
@@ -97,8 +98,8 @@ class Client(IslandClient):
     is_in_host = False
     """Whether durable actor hosts use this client. A host process sets this on the class."""
 
-    is_folder_client = False
-    """Whether this client calls a worker in another process.
+    is_remote = False
+    """Whether this client calls a worker in another process, or a gateway.
 
     Its handles can be created before the worker is running.
     """
@@ -115,10 +116,10 @@ class Client(IslandClient):
         link: Link,
         refuse_older: Callable[[], None] | None = None,
         subscriptions: Subscriptions | None = None,
-        directory: str = "",
+        location: str = "",
     ) -> None:
         self.island = link.island
-        self.island_id = IslandId(link.island, directory)
+        self.island_id = IslandId(link.island, location)
         self.link = link
         self.limits = Limits()
         """The island's limits, or the defaults until the island has reported them."""
@@ -644,7 +645,7 @@ class Client(IslandClient):
 
     def _close_session(self, session: ClientSession) -> None:
         """Ask the island to end an unused session. If this fails, the session expires."""
-        self.link.relay.ask("write", (encode_close(session.name),), lambda *_: None)
+        self.link.relay.ask(*calls.write(encode_close(session.name)), lambda *_: None)
 
     def interrupt(self, error: NoQuorum) -> None:
         """Raise `error` in all waiting callers. Calls that were already sent continue."""

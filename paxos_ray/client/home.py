@@ -15,15 +15,15 @@ from paxos_ray.machines.classes.running_method import in_replicated_method
 class IslandId(NamedTuple):
     """Tells apart the islands that one process uses, since each folder has its own names.
 
-    `directory` is an embedded island's real path, and empty for other islands. It is never stored,
-    because a folder can be moved.
+    `location` is an embedded island's real path or a gateway's URL, and empty for other islands. It
+    is never stored, because a folder can be moved.
     """
 
     name: str
-    directory: str = ""
+    location: str = ""
 
     def __str__(self) -> str:
-        return f"{self.name!r} in {self.directory}" if self.directory else repr(self.name)
+        return f"{self.name!r} in {self.location}" if self.location else repr(self.name)
 
 
 class IslandClient:

@@ -10,15 +10,18 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from threading import Event
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.environments import Environment, Origin, RuntimeEnv
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.requests import Request
 from paxos_ray.wire.signing import Credentials
+
+R = TypeVar("R")
 
 
 class CallFailed(Exception):
@@ -315,13 +318,13 @@ class Link(Protocol):
         Like `follow`, returns the error to close the client with, or None.
         """
 
-    def query(self, query: str | Request[Any], *arguments: Any) -> Any:
+    def query(self, query: Call[Any] | Request[Any]) -> Any:
         """Call a read-only method of the coordinator, or send it a request, from any thread.
 
         The returned call has `RemoteCall.wait`. The deputy answers it if the coordinator is lost.
         """
 
-    async def ask_deputy(self, method: str, *arguments: Any, limit_s: float) -> Any:
+    async def ask_deputy(self, call: Call[R], limit_s: float) -> R | None:
         """Have the deputy answer a read-only call that the coordinator has not answered.
 
         Returns None if it has no answer within `limit_s` seconds. See `requests.AskDeputy`.

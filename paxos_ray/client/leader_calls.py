@@ -27,13 +27,14 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import GAP, Operation, OperationFailed, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
 from paxos_ray.retry import Backoff
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import OutcomeUnknown
 from paxos_ray.wire.messages import PENDING_ANSWER_TIMEOUT_S, ClientAnswer, SessionOpened
 
-OPEN: Final = "open"
-WRITE: Final = "write"
-READ: Final = "read"
+OPEN: Final = calls.open.name
+WRITE: Final = calls.write.name
+READ: Final = calls.read.name
 
 KEEPALIVES = 4
 """How many keepalives an idle client sends per session lifetime."""

@@ -23,7 +23,8 @@ from paxos_ray.coordinator.relay import Relay
 from paxos_ray.coordinator.relaying.leader_queue import UNANSWERED
 from paxos_ray.coordinator.survey import progress_of, survey
 from paxos_ray.retry import spawn
-from paxos_ray.wire import messages, requests
+from paxos_ray.wire import calls, messages, requests
+from paxos_ray.wire.calls import Call, Routes
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.events import LOST_COORDINATOR, Rows, from_rows, to_rows
 from paxos_ray.wire.reports import IslandReport, Progress, RayAddress, confirmed_progress
@@ -68,6 +69,13 @@ class ActingCoordinator:
             requests.ReadEvents.handler(self._read_events),
             requests.ReadEnvironment.handler(lambda _: tuple(self._hosts.environments.launcher)),
         )
+        self._routes = Routes(
+            calls.request.route(self._serve_request),
+            calls.progress.route(self._progress),
+            calls.survey.route(self._survey),
+            calls.read.route(relay.read),
+            calls.holders.route(relay.holders),
+        )
         self._is_surveyed = asyncio.Event()
         router.events.include_past()
         text = (
@@ -94,17 +102,10 @@ class ActingCoordinator:
     async def answer(self, query: requests.AskDeputy) -> Any:
         """Answer a query that was meant for the coordinator."""
         await self._relay.ready.wait()
-        if query.method == requests.REQUEST:
-            return await self._requests.answer_async(requests.parse_request(*query.arguments))
-        if query.method == "progress":
-            return await self._progress(*query.arguments)
-        if query.method == "survey":
-            return await self._survey(*query.arguments)
-        if query.method == "read":
-            return await self._relay.read(*query.arguments)
-        if query.method == "holders":
-            return await self._relay.holders(*query.arguments)
-        raise requests.unknown_request_error(f"AskDeputy for {query.method}")
+        return await self._routes.serve(Call(query.method, query.arguments))
+
+    async def _serve_request(self, name: str, fields: dict[str, Any]) -> Any:
+        return await self._requests.answer_async(requests.parse_request(name, fields))
 
     async def _poll_hosts(self) -> None:
         while True:

@@ -29,6 +29,7 @@ from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, process_answers
 from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.transport.rpc import translate_error
+from paxos_ray.wire import calls
 from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.requests import (
@@ -37,10 +38,6 @@ from paxos_ray.wire.requests import (
     AskDeputy,
     BriefDeputy,
     Briefing,
-    ReadEnvironment,
-    ReadEvents,
-    ReadLimits,
-    ReadSamples,
     parse_request,
 )
 from paxos_ray.wire.settings import COORDINATOR
@@ -58,8 +55,6 @@ MAX_RETRANSMISSION_S = 120.0
 CHECK_INTERVAL_S = 0.5
 _MIN_BRIEFING_INTERVAL_S = 0.05  # a changing island would otherwise send them continuously
 _URGENT_INTERVAL_S = 0.01
-
-_FORWARDED = ReadEnvironment, ReadEvents, ReadLimits, ReadSamples
 
 
 class CoordinatorWatch:
@@ -134,9 +129,9 @@ class CoordinatorWatch:
         if self._is_silent:
             return None
         request = parse_request(*query.arguments) if query.method == REQUEST else None
-        if query.method == "survey" and not query.arguments[0]:  # without digests
+        if query.method == calls.survey.name and not query.arguments[0]:  # without digests
             call = self._coordinator.survey.remote(*query.arguments)
-        elif isinstance(request, _FORWARDED):
+        elif request is not None and request.has_deputy:
             call = self._coordinator.request(request)
         else:
             return None

@@ -32,6 +32,7 @@ from paxos_ray.retry import spawn
 from paxos_ray.transport import registry
 from paxos_ray.transport.hosts import relayed_hosts
 from paxos_ray.transport.peer import Peer
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import RELAY_RESTARTING
 from paxos_ray.wire.reports import Progress, RayAddress
@@ -118,14 +119,14 @@ class Standby:
         """Answer a query that was meant for the coordinator, or return None. See `AskDeputy`."""
         if self._acting is not None:
             return await self._acting.answer(query)
-        if query.method in ("survey", REQUEST):
+        if query.method in (calls.survey.name, REQUEST):
             return await self._watch.forward(query)
         if self._name != DEPUTY and self._relay() is None:  # one more relay is enough
             return None
         with contextlib.suppress(*UNANSWERED):
-            if query.method == "read":
+            if query.method == calls.read.name:
                 return await self._wake().read(*query.arguments)
-            if query.method == "progress" and not query.arguments:
+            if query.method == calls.progress.name and not query.arguments:
                 return await _current_progress(self._wake())
         return None
 

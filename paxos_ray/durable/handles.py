@@ -386,7 +386,7 @@ class ActorMethod(ObjectMethod):
     def _needs_description(self) -> bool:
         """Return whether this is an embedded island's client that has yet to read the class."""
         client = self._client
-        return client.is_folder_client and ActorCaller.of(client, self._object).about is None
+        return client.is_remote and ActorCaller.of(client, self._object).about is None
 
     def _timeout_of(self, kwargs: dict[str, Any]) -> Duration | None:
         if "timeout_s" not in kwargs:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import Any, NamedTuple
 
+from paxos_ray.wire.calls import Call
+
 MAKE_WAY = "make_way"
 """Asks an owner to stop if it is a reloader's parent process.
 
@@ -65,17 +67,18 @@ class ClientWelcome(NamedTuple):
 
 
 class Request(NamedTuple):
-    """A method call to the island's server, or to the host whose ID is `host`.
-
-    Four additional methods are supported:
-
-    - `adopt` takes the caller's sessions from an earlier connection.
-    - `start_hosts` takes a group that the caller uses.
-    - `await_class` delays all later calls while a group is `Stage.EXPECTED`. It is used only if the
-      client or the worker predates `GROUP_STAGE`.
-    - `supervise` calls `Hosts.supervise`.
-    """
+    """A call from `wire.calls` to the island, or to the host whose ID is `host`."""
 
     method: str
     arguments: tuple[Any, ...]
     host: str | None = None
+
+    @classmethod
+    def of(cls, call: Call[Any], host: str | None = None) -> Request:
+        """Address a call."""
+        return cls(*call, host)
+
+    @property
+    def call(self) -> Call[Any]:
+        """The call without its address."""
+        return Call(self.method, self.arguments)

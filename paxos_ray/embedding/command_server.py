@@ -43,8 +43,11 @@ from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call, Receiver, Routes
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import NotAdmitted, PaxosError
+from paxos_ray.wire.requests import unknown_request_error
 
 log = logging.getLogger("paxos_ray")
 
@@ -55,7 +58,6 @@ _ACCEPT_RETRY_DELAY_S = 1.0
 _VOLUME_POLL_INTERVAL_S = 0.5
 _CLASS_POLL_INTERVAL_S = 0.01
 _LAST_EVENTS_TIMEOUT_S = 0.25
-_PIECE_METHODS = "keep_piece", "read_piece"
 _MAX_PIECES = 4  # concurrent large-value pieces per connection
 
 
@@ -291,39 +293,48 @@ class _Connection(PacedLine):
     def _serve(self, pickled: bytes, respond: Respond) -> None:
         self._check_admitted()
         commands, done = self._commands, partial(self._answer, respond)
-        method, arguments, host = Request._make(pickle.loads(pickled))
-        hosts = commands.hosts
-        if method == "watch":
+        name, arguments, host = Request._make(pickle.loads(pickled))
+        method, hosts = calls.METHODS.get(name), commands.hosts
+        if method is calls.watch:
             self.watch.poll(done, *arguments)
         elif commands.is_over:
             pass  # the line closes soon, and the caller then asks the next owner
         elif host is not None and hosts is not None:
-            hosts.ask(host, method, arguments, done)
+            hosts.ask(host, name, arguments, done)
         elif host is not None:
             done(None, ProcessEnded("the host has ended"))
-        elif method == "supervise":
-            if hosts is not None:
-                hosts.supervise()
-            done(None, None)
-        elif method == "start_hosts":
-            if hosts is not None:
-                note_use = hosts.note_client_use if self._is_client else hosts.start
-                note_use(*arguments)
-            done(None, None)
-        elif method == "adopt":
-            self.sessions |= commands.server.remote_sessions.intersection(arguments)
-            done(None, None)
-        elif method == "open":
+        elif method is None:
+            done(None, unknown_request_error(name))
+        elif method is calls.open:
             spawn(self._open(done))
-        elif method == "await_class":
+        elif method is calls.await_class:
             # Keep-alives wait too, so the delay must stay well below the session's lifetime.
             deadline = Deadline(commands.server.settings.session_ms / 1000 / 2)
             self._class_deadline = self._class_deadline or deadline
             self._await_class(done, self._class_deadline, *arguments)
-        elif method in _PIECE_METHODS:
-            self._transfer_piece(method, arguments, done)
+        elif method.receiver is Receiver.OWNER:
+            routes = Routes(
+                calls.supervise.route(self._supervise),
+                calls.start_hosts.route(self._start_hosts),
+                calls.adopt.route(self._adopt),
+            )
+            done(routes.serve(Call(name, arguments)), None)
+        elif method.carries_piece:
+            self._transfer_piece(name, arguments, done)
         else:
-            commands.server.ask(method, arguments, done)
+            commands.server.ask(name, arguments, done)
+
+    def _supervise(self) -> None:
+        if (hosts := self._commands.hosts) is not None:
+            hosts.supervise()
+
+    def _start_hosts(self, group: str) -> None:
+        if (hosts := self._commands.hosts) is not None:
+            note_use = hosts.note_client_use if self._is_client else hosts.start
+            note_use(group)
+
+    def _adopt(self, *sessions: Position) -> None:
+        self.sessions |= self._commands.server.remote_sessions.intersection(sessions)
 
     def _await_class(self, done: Done, deadline: Deadline, group: str) -> None:
         """Pause the line, so that no call finds the group missing or outdated during startup."""
@@ -373,7 +384,7 @@ class _Connection(PacedLine):
         except (CallFailed, PaxosError, TimeoutError) as error:
             done(None, error)
         else:
-            self._commands.server.ask("open", (), opened)
+            self._commands.server.ask(*calls.open(), opened)
 
     def _answer(self, respond: Respond, result: Any, error: Exception | None) -> None:
         if self not in self._commands.connections:

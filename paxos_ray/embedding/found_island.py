@@ -12,10 +12,10 @@ from typing_extensions import override
 
 from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
-from paxos_ray.embedding.attach import attach
-from paxos_ray.island.island import Island, embedded_islands
+from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.machines.errors import InvalidClass
 from paxos_ray.machines.pickling.applications import is_importing_stored_version, refuse_in_import
+from paxos_ray.wire.signing import credentials_of
 
 
 def island_for_stored_code(name: str, secret: str | bytes | None) -> Island | None:
@@ -32,14 +32,16 @@ def island_for_stored_code(name: str, secret: str | bytes | None) -> Island | No
         if not is_importing_stored_version():
             return None
         if name in embedded_islands:
-            return attach(name, secret=secret)
+            return embedded_islands[name](secret)
         if not _is_used_on_ray(name):
             raise InvalidClass(
                 f"this version of the application embeds the island {name!r} when it is imported, "
                 "but stored code cannot start an island. Run it in a process that has embedded "
                 "the island, or its copy, under that name"
             )
-    return _IslandOnRay(name, attach(name, secret=secret)._client)  # noqa: SLF001
+    embedded = embedded_islands.get(name)
+    island = embedded(secret) if embedded else attach_on_ray(name, credentials_of(name, secret))
+    return _IslandOnRay(name, island._client)  # noqa: SLF001
 
 
 def _is_used_on_ray(name: str) -> bool:

@@ -1,28 +1,13 @@
-"""The calls that a gateway serves, versioned by `lines.gateway_protocol.VERSION`.
+"""How a gateway's protocol differs from a worker's, versioned by `lines.gateway_protocol.VERSION`.
 
 A gateway serves `ATTACH`, `CALL` and `GROUP_STAGE`, as a worker does. See `command_calls`. Since
 its island may have several citizens, the `host` of a `Request` can also name a citizen.
+`wire.calls` says which calls it forwards.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
-
-RELAY_METHODS: Final = frozenset({"open", "write", "read"})
-
-COORDINATOR_QUERIES: Final = frozenset({"progress", "survey", "holders"})
-
-CITIZEN_METHODS: Final = frozenset({"look", "watch", "extract", "has_value", "read_piece"})
-"""The methods whose `Request.host` is the ID of a citizen."""
-
-KEEP_PIECE: Final = "keep_piece"
-"""Takes the arguments of `ValueStores.keep`, and returns each citizen's result and error by ID."""
-
-LISTS: Final = frozenset({"roster", "citizens", "voters"})
-"""Methods without arguments that return the result of the same method of `Link` or `ValueStores`.
-
-A roster is sent as a plain tuple.
-"""
+from typing import Any, NamedTuple
 
 
 class GatewayWelcome(NamedTuple):

@@ -7,14 +7,15 @@ from collections.abc import Sequence
 from typing_extensions import override
 
 from paxos_ray.client.interfaces import RemoteCall, ValueStores
-from paxos_ray.local.server import IslandServer
+from paxos_ray.local.server import IslandEndpoint
+from paxos_ray.wire import calls
 from paxos_ray.wire.large_values import Content
 
 
 class CitizenValueStores(ValueStores):
     """Accesses large values through an island's server."""
 
-    def __init__(self, server: IslandServer) -> None:
+    def __init__(self, server: IslandEndpoint) -> None:
         self._server = server
 
     @override
@@ -26,12 +27,12 @@ class CitizenValueStores(ValueStores):
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
     ) -> dict[str, RemoteCall]:
-        return {id: self._server.call("keep_piece", (content, number, piece)) for id in ids}
+        return {id: self._server.call(*calls.keep_piece(content, number, piece)) for id in ids}
 
     @override
     def has(self, id: str, content: Content) -> RemoteCall:
-        return self._server.call("has_value", (content,))
+        return self._server.call(*calls.has_value(content))
 
     @override
     def read(self, id: str, content: Content, number: int) -> RemoteCall:
-        return self._server.call("read_piece", (content, number))
+        return self._server.call(*calls.read_piece(content, number))

@@ -19,7 +19,7 @@ from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.durable.source import before_import
 from paxos_ray.local.hosts import LocalHosts
 from paxos_ray.local.link import LocalLink
-from paxos_ray.local.server import IslandServer
+from paxos_ray.local.server import IslandEndpoint
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.wire.errors import UnknownIsland
 from paxos_ray.wire.settings import COORDINATOR
@@ -28,7 +28,7 @@ from paxos_ray.wire.signing import Credentials
 if TYPE_CHECKING:
     from paxos_ray.transport.tasks import RayTasks
 
-_servers: WeakValueDictionary[tuple[str, Credentials], IslandServer] = WeakValueDictionary()
+_servers: WeakValueDictionary[tuple[str, Credentials], IslandEndpoint] = WeakValueDictionary()
 
 
 def _ray_tasks() -> RayTasks:
@@ -51,7 +51,7 @@ before_import.append(_prepare_ray_for_source)
 class LinkWithRay(LocalLink):
     """A link that resolves ObjectRef arguments once this process is connected to Ray."""
 
-    def __init__(self, island: str, server: IslandServer, hosts: Hosts) -> None:
+    def __init__(self, island: str, server: IslandEndpoint, hosts: Hosts) -> None:
         super().__init__(island, server, hosts)
         register_server(island, server)
 
@@ -69,15 +69,15 @@ class LinkWithRay(LocalLink):
         return embedded_client, (self.island, self.credentials)
 
 
-def register_server(island: str, server: IslandServer) -> None:
+def register_server(island: str, server: IslandEndpoint) -> None:
     """Let unpickled handles of this island use the server's first client."""
     _servers[island, server.credentials] = server
 
 
-def register_connection(island: str, proxy: IslandServer) -> None:
+def register_connection(island: str, proxy: IslandEndpoint) -> None:
     """Call `register_server`, unless this process embeds a copy of the same folder."""
     known = _own_client(island, proxy.credentials)
-    if known is None or known.is_folder_client:
+    if known is None or known.is_remote:
         register_server(island, proxy)
 
 

@@ -18,6 +18,7 @@ from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.machines import encode_close
 from paxos_ray.storage.owner import OWNER
 from paxos_ray.system import sync_to_disk
+from paxos_ray.wire import calls
 
 CLIENTS = f"{OWNER}.clients"
 """The file that lists client sessions, which do not fit in the owner's record."""
@@ -77,7 +78,7 @@ class RemoteSessions:
     def end(self, names: frozenset[Position]) -> None:
         """End these sessions, which releases their locks."""
         for name in names:
-            self._server.ask("write", (encode_close(name),), lambda *_: None)
+            self._server.ask(*calls.write(encode_close(name)), lambda *_: None)
         self._record(self.of_commands - names, self._of_clients - names)
 
     def _open_sessions(self) -> set[Position]:

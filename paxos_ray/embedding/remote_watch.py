@@ -15,6 +15,7 @@ from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.local.server import Done
 from paxos_ray.machines.replica.event_buffer import FoundEvents
 from paxos_ray.retry import Deadline
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.fields import from_fields
 
@@ -42,7 +43,7 @@ class RemoteWatch:
         """Serve one call of `watch`."""
         poll = self._pending = _Poll(watcher, requests, done)
         if not self._is_finishing:
-            self._server.ask("watch", (watcher, requests, limit_s), partial(self._respond, poll))
+            self._server.ask(*calls.watch(watcher, requests, limit_s), partial(self._respond, poll))
         elif not self.caught_up.is_set():
             self.finish()
 

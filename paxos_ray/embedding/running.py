@@ -119,7 +119,7 @@ class RunningIsland:
         """Create a client with its own session."""
         link = LinkWithRay(self.name, self.server, self.hosts)
         feed = self.server.citizen.state.applied_log.event_feed
-        client = Client(link, subscriptions=Subscriptions(feed), directory=self._real_directory)
+        client = Client(link, subscriptions=Subscriptions(feed), location=self._real_directory)
         with self._clients_lock:
             others = [each for each in self._clients[1:] if not each.closed]
             self.server.clients = self._clients = [*self._clients[:1], *others, client]

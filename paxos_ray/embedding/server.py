@@ -21,12 +21,12 @@ from paxos_ray.embedding.reports import Reporter
 from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
 from paxos_ray.machines import LEVEL, encode_open, encode_raise
 from paxos_ray.retry import Deadline
-from paxos_ray.wire import messages
+from paxos_ray.wire import calls, messages
+from paxos_ray.wire.calls import Receiver
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.requests import (
-    REQUEST,
     Handlers,
     KeepLevel,
     RaiseLevel,
@@ -35,17 +35,12 @@ from paxos_ray.wire.requests import (
     ReadSamples,
 )
 
-_LOG_METHODS = "open", "write", "read"
+_LOG_METHODS = {name for name, method in calls.METHODS.items() if method.receiver is Receiver.RELAY}
 _LOG_POLL_INTERVAL_S = 0.02
 
 
 class EmbeddedServer(IslandServer):
     """Serves the clients of the citizen that runs in `thread`."""
-
-    blocking_methods = frozenset(
-        {"watch", "holders", "look", "extract", "progress", "survey"}
-        | {"keep_piece", "has_value", "read_piece", REQUEST}
-    )
 
     def __init__(self, thread: CitizenThread, citizen: Citizen) -> None:
         super().__init__(citizen.state.identity.id)
@@ -104,11 +99,9 @@ class EmbeddedServer(IslandServer):
         self._loop.call_soon_threadsafe(done, result, error)
 
     def _submit(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
-        done = self.reporter.meter.timed(
-            messages.READ if method == "read" else messages.WRITE, done
-        )
-        if method != "open":
-            kind = messages.WRITE if method == "write" else messages.READ
+        kind = messages.READ if method == calls.read.name else messages.WRITE
+        done = self.reporter.meter.timed(kind, done)
+        if method != calls.open.name:
             self.thread.submit(kind, arguments[0], done)
             return
         lifetime_ms = self.settings.session_ms

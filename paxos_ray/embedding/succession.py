@@ -32,7 +32,7 @@ from paxos_ray.machines.actors.schema.run_rows import NOTE, RunPage, RunRow
 from paxos_ray.machines.actors.schema.step_rows import CLAIMED, AttemptRecord
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.retry import Deadline
-from paxos_ray.wire import messages
+from paxos_ray.wire import calls, messages
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.settings import SESSION_MS
 
@@ -48,7 +48,7 @@ def end_owner(server: EmbeddedServer, is_orderly: bool, deadline: Deadline) -> N
     thread = server.thread
     # A read ensures that all earlier writes are applied, including any that a crash left
     # uncommitted.
-    server.call("read", (seal([]),)).future().result(deadline.timeout_s())
+    server.call(*calls.read(seal([]))).future().result(deadline.timeout_s())
     operations = thread.inspect(partial(_ending_groups, is_orderly)).result(deadline.timeout_s())
     if operations:
         session = unseal(

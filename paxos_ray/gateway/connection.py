@@ -12,13 +12,6 @@ from typing_extensions import override
 
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.embedding.command_calls import ATTACH, CALL, GROUP_STAGE, Request
-from paxos_ray.embedding.gateway_calls import (
-    CITIZEN_METHODS,
-    COORDINATOR_QUERIES,
-    KEEP_PIECE,
-    LISTS,
-    RELAY_METHODS,
-)
 from paxos_ray.gateway.greeted_line import Admission, GreetedLine
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines.frames import NOTHING
@@ -26,7 +19,7 @@ from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES
 from paxos_ray.lines.server import Respond
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.retry import spawn
-from paxos_ray.wire import requests
+from paxos_ray.wire import calls, requests
 from paxos_ray.wire.errors import InvalidArgument
 
 MAX_CALLS = 1_024
@@ -35,16 +28,6 @@ MAX_CALL_BYTES = 128 << 20
 
 MAX_PIECES = 4
 """How many pieces of large values are fetched at a time, since a small call returns megabytes."""
-
-_METHODS = RELAY_METHODS | COORDINATOR_QUERIES | CITIZEN_METHODS | LISTS
-_METHODS |= {KEEP_PIECE, "exchange", "adopt", "start_hosts", "supervise"}
-_REQUESTS = (
-    *(requests.ReadLimits, requests.ReadEvents, requests.ReadSamples),
-    *(requests.ReportActivity, requests.ReportWaits),
-    # the backup of an embedded island
-    *(requests.WriteErasure, requests.ReadRows, requests.FetchSnapshot, requests.FetchStreamed),
-)
-_LONG_POLLS = "watch", "holders", "progress"
 
 
 class Connection(GreetedLine):
@@ -151,10 +134,11 @@ class Connection(GreetedLine):
     def _serve(self, pickled: bytes, respond: Respond) -> None:
         channel = self._attached_channel()
         request = Request._make(pickle.loads(pickled))
-        if request.method not in _METHODS:
+        method = calls.METHODS.get(request.method)
+        if method is None or not method.is_forwarded:
             _check_request(request)
         size = len(pickled)
-        is_poll = request.method in _LONG_POLLS
+        is_poll = method is not None and method.is_long_poll
 
         def done(result: Any, error: Exception | None) -> None:
             respond(*outcome_of(pickle.dumps, (result, error)))
@@ -167,7 +151,7 @@ class Connection(GreetedLine):
         self._calls += 1
         self._call_bytes += size
         self._long_polls += is_poll
-        if request.method == "read_piece":
+        if method is calls.read_piece:
             self._waiting_pieces.append((request, done))
             self._fetch_pieces()
         else:
@@ -208,7 +192,7 @@ def _check_request(request: Request) -> None:
     name = request.method
     if name == requests.REQUEST:
         parsed = requests.parse_request(*request.arguments)
-        if isinstance(parsed, _REQUESTS):
+        if parsed.is_forwarded:
             return
         name = type(parsed).__name__
     raise InvalidArgument(

@@ -16,7 +16,6 @@ from typing import Any
 from typing_extensions import override
 
 from paxos_ray.client.interfaces import ProcessLost
-from paxos_ray.embedding.clients.worker_proxy import no_worker_message, older_worker_message
 from paxos_ray.embedding.command_calls import (
     ATTACH_FORWARDED,
     CALL,
@@ -24,15 +23,18 @@ from paxos_ray.embedding.command_calls import (
     ClientWelcome,
     Request,
 )
-from paxos_ray.embedding.gateway_calls import CITIZEN_METHODS, KEEP_PIECE, GatewayWelcome
+from paxos_ray.embedding.gateway_calls import GatewayWelcome
 from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
-from paxos_ray.embedding.owner_proxy import on_response
 from paxos_ray.embedding.owner_record import PROTOCOL
 from paxos_ray.embedding.owner_socket import Address
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines.line import Done as LineDone
 from paxos_ray.lines.line import Line
 from paxos_ray.local.server import Done
+from paxos_ray.remote_clients.folder_proxy import no_worker_message, older_worker_message
+from paxos_ray.remote_clients.island_proxy import on_response
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Receiver, Routes
 from paxos_ray.wire.errors import NotAdmitted, StorageError, WrongSecret
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
@@ -43,19 +45,24 @@ class _WorkerChannel(Channel):
         self.closed = line.closed
         self._line = line
         ids = (citizen_id,)
-        self._lists = {"roster": (1, ids), "citizens": ids, "voters": (ids, ids)}
+        self._lists = Routes(
+            calls.roster.route(lambda: (1, ids)),
+            calls.citizens.route(lambda: ids),
+            calls.voters.route(lambda: (ids, ids)),
+        )
 
     @override
     def send(self, request: Request, done: Done) -> None:
-        method, arguments, _ = request
-        if method in self._lists:
-            done(self._lists[method], None)
+        method = calls.METHODS[request.method]
+        if method.receiver is Receiver.GATEWAY:
+            done(self._lists.serve(request.call), None)
             return
-        if method == KEEP_PIECE:
-            request = Request(method, arguments[1:])
-            done = partial(_report_for, arguments[0], done)
-        elif method in CITIZEN_METHODS:
-            request = Request(method, arguments)
+        if method is calls.keep_piece:  # in the form of `keep_piece_on`
+            ids, *arguments = request.arguments
+            request = Request.of(calls.keep_piece(*arguments))
+            done = partial(_report_for, ids, done)
+        elif method.receiver in (Receiver.CITIZEN, Receiver.VALUE_STORE):
+            request = Request.of(request.call)  # the worker would take its citizen for a host
         self._line.call(CALL, pickle.dumps(tuple(request)), partial(on_response, done))
 
     @override

@@ -13,19 +13,14 @@ from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import in_thread, set_outcome
 from paxos_ray.client.interfaces import CallFailed, Link, NoAnswer, ProcessEnded, RemoteCall
 from paxos_ray.embedding.command_calls import Request
-from paxos_ray.embedding.gateway_calls import (
-    CITIZEN_METHODS,
-    COORDINATOR_QUERIES,
-    KEEP_PIECE,
-    LISTS,
-    RELAY_METHODS,
-    GatewayWelcome,
-)
+from paxos_ray.embedding.gateway_calls import GatewayWelcome
 from paxos_ray.gateway.relay_calls import RelayCalls
 from paxos_ray.gateway.upstream import Channel
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call, Receiver, Routes
 from paxos_ray.wire.errors import InvalidArgument
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.requests import COORDINATOR_ENTRY, REQUEST, parse_request
@@ -55,23 +50,22 @@ class RayChannel(Channel):
 
     @override
     def send(self, request: Request, done: Done) -> None:
-        method, arguments, target = request
-        if method in RELAY_METHODS:
-            self.relay.ask(method, arguments, done)
-        elif method == KEEP_PIECE:
-            self._in_thread(done, self._keep, *arguments)
-        elif method in ("has_value", "read_piece"):
-            self._in_thread(done, self._ask_store, method, target, *arguments)
-        elif target is not None and method in CITIZEN_METHODS:
-            self._citizens.ask(target, method, arguments, partial(self._on_citizen, target, done))
+        call, target = request.call, request.host
+        receiver = calls.METHODS[call.method].receiver
+        if receiver is Receiver.RELAY:
+            self.relay.ask(*call, done)
+        elif receiver is Receiver.VALUE_STORE:
+            self._in_thread(done, lambda: self._ask_stores(call, target or ""))
+        elif target is not None and receiver is Receiver.CITIZEN:
+            self._citizens.ask(target, call, partial(self._on_citizen, target, done))
         elif target is not None:
-            self._link.hosts.ask(target, method, arguments, done)
-        elif method in LISTS:
-            self._list(method, done)
-        elif method in COORDINATOR_QUERIES or method == REQUEST:
-            self._in_thread(partial(self._on_coordinator, done), self._query, method, *arguments)
+            self._link.hosts.ask(target, *call, done)
+        elif receiver is Receiver.GATEWAY:
+            self._list(call, done)
+        elif receiver is Receiver.COORDINATOR:
+            self._in_thread(partial(self._on_coordinator, done), lambda: self._query(call))
         else:  # on Ray, sessions need no adoption, and every group has hosts
-            if method == "supervise":
+            if call.method == calls.supervise.name:
                 self._link.hosts.supervise()
             done(None, None)
 
@@ -87,36 +81,36 @@ class RayChannel(Channel):
     def _on_coordinator(self, done: Done, result: Any, error: Exception | None) -> None:
         done(result, error and self.relay.for_client(error))
 
-    def _in_thread(self, done: Done, call: Callable[..., Any], *arguments: Any) -> None:
+    def _in_thread(self, done: Done, work: Callable[[], object]) -> None:
         async def run() -> tuple[Any, Exception | None]:
             async with self._threads:
-                return await in_thread(outcome_of, call, *arguments)
+                return await in_thread(outcome_of, work)
 
         spawn(_forward(run(), done))
 
-    def _list(self, method: str, done: Done) -> None:
+    def _list(self, call: Call[Any], done: Done) -> None:
         """Share one lookup among all callers, since it blocks while Ray's head is down."""
-        lookup = self._lists.get(method)
+        lookup = self._lists.get(call.method)
         if lookup is None or lookup.done():
-            lookup = self._lists[method] = spawn(in_thread(outcome_of, self._look_up, method))
+            lookup = self._lists[call.method] = spawn(in_thread(outcome_of, self._look_up, call))
         limited = asyncio.wait_for(asyncio.shield(lookup), _LIST_TIMEOUT_S)
         spawn(_forward(limited, partial(self._on_coordinator, done)))
 
     # -- in threads ---------------------------------------------------------------------------
 
-    def _look_up(self, method: str) -> Any:
-        if method == "voters":
-            return self._link.value_stores.voters(_LIST_TIMEOUT_S)
-        if method == "citizens":
-            return self._link.citizens()
-        roster = self._link.roster()
-        return None if roster is None else tuple(roster)
+    def _look_up(self, call: Call[Any]) -> Any:
+        link = self._link
+        return Routes(
+            calls.voters.route(lambda: link.value_stores.voters(_LIST_TIMEOUT_S)),
+            calls.citizens.route(link.citizens),
+            calls.roster.route(lambda: None if (found := link.roster()) is None else tuple(found)),
+        ).serve(call)
 
-    def _query(self, method: str, *arguments: Any) -> Any:
-        if method != REQUEST:
-            survey_s = arguments[-1] if method == "survey" else 0.0
-            return self._link.query(method, *arguments).wait(_QUERY_TIMEOUT_S + survey_s)
-        request = parse_request(*arguments)
+    def _query(self, call: Call[Any]) -> Any:
+        if call.method != REQUEST:
+            survey_s = call.arguments[-1] if call.method == calls.survey.name else 0.0
+            return self._link.query(call).wait(_QUERY_TIMEOUT_S + survey_s)
+        request = parse_request(*call.arguments)
         if request.entry != COORDINATOR_ENTRY:
             raise InvalidArgument(
                 f"island {self._link.island!r} runs on Ray, so a gateway cannot copy its state: "
@@ -124,15 +118,24 @@ class RayChannel(Channel):
             )
         return self._link.query(request).wait(_QUERY_TIMEOUT_S)
 
-    def _keep(self, ids: Sequence[str], content: Content, number: int, piece: bytes) -> Any:
-        calls = self._link.value_stores.keep(ids, content, number, piece)
-        deadline = Deadline(_PIECE_TIMEOUT_S)
-        return {id: outcome_of(call.wait, deadline.left_s()) for id, call in calls.items()}
-
-    def _ask_store(self, method: str, id: str, content: Content, *number: int) -> Any:
+    def _ask_stores(self, call: Call[Any], id: str) -> Any:
         stores = self._link.value_stores
-        ask: Callable[..., RemoteCall] = stores.has if method == "has_value" else stores.read
-        return ask(id, content, *number).wait(_PIECE_TIMEOUT_S + content.verify_s)
+
+        def result_of(pending: RemoteCall, content: Content) -> Any:
+            return pending.wait(_PIECE_TIMEOUT_S + content.verify_s)
+
+        return Routes(
+            calls.keep_piece_on.route(self._keep),
+            calls.has_value.route(lambda content: result_of(stores.has(id, content), content)),
+            calls.read_piece.route(
+                lambda content, number: result_of(stores.read(id, content, number), content)
+            ),
+        ).serve(call)
+
+    def _keep(self, ids: Sequence[str], content: Content, number: int, piece: bytes) -> Any:
+        sent = self._link.value_stores.keep(ids, content, number, piece)
+        deadline = Deadline(_PIECE_TIMEOUT_S)
+        return {id: outcome_of(pending.wait, deadline.left_s()) for id, pending in sent.items()}
 
 
 async def _forward(work: Awaitable[tuple[Any, Exception | None]], done: Done) -> None:

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from ray.exceptions import RayError
 from typing_extensions import override
@@ -27,6 +27,8 @@ from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import identified
 from paxos_ray.transport.older_releases import refuse_older_island
 from paxos_ray.transport.ray_calls import named, unknown
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     NotAdmitted,
@@ -37,7 +39,7 @@ from paxos_ray.wire.errors import (
     WrongSecret,
 )
 from paxos_ray.wire.reports import Progress
-from paxos_ray.wire.requests import REQUEST, ReportActivity
+from paxos_ray.wire.requests import ReportActivity
 from paxos_ray.wire.settings import COORDINATOR
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
@@ -48,6 +50,8 @@ UNREACHABLE_AFTER_S = 6.0
 
 _NODE_CHECK_INTERVAL_S = 3.0
 _EMPTY_READ = seal((NOTHING, 0.0, 0, seal([])))  # see `ReplicaReads`
+
+R = TypeVar("R")
 
 
 class RayUpstream(Upstream):
@@ -125,12 +129,12 @@ class RayUpstream(Upstream):
         progressed_at = loop.time()
         dismissed_at = -inf
         while True:
-            answer, progress = await asyncio.gather(
-                _result(channel, Request("read", (seal([ALL_SUMMARIES]),))),
-                _result(channel, Request("progress", ())),
+            sealed, progress = await asyncio.gather(
+                _result(channel, calls.read(seal([ALL_SUMMARIES]))),
+                _result(channel, calls.progress()),
             )
-            if answer is not None:
-                answer = unseal(answer)
+            if sealed is not None:
+                answer = unseal(sealed)
                 has_level = answer.level >= OLDEST_SERVED
                 self._meet_hosts(channel, decode_replies(answer.replies)[0].value)
             if progress is not None:
@@ -156,17 +160,14 @@ class RayUpstream(Upstream):
         if isinstance(summaries, dict):  # otherwise it describes an error
             for summary in summaries.values():
                 for host in hosts_in(summary):
-                    request = ReportActivity().plain()
-                    self._meet(channel, Request(REQUEST, tuple(request), host.id))
+                    self._meet(channel, host.id, calls.request(*ReportActivity().plain()))
 
     def _meet_citizens(self, channel: RayChannel, progress: Progress) -> None:
         for id in progress.living:
-            self._meet(channel, Request("look", (_EMPTY_READ,), id))
+            self._meet(channel, id, calls.look(_EMPTY_READ))
 
-    def _meet(self, channel: RayChannel, request: Request) -> None:
+    def _meet(self, channel: RayChannel, id: str, call: Call[Any]) -> None:
         """Call a new process once, since Ray cannot look it up later if its head is down."""
-        id = request.host
-        assert id is not None
 
         def done(_: Any, error: Exception | None) -> None:
             if isinstance(error, ProcessLost):
@@ -174,7 +175,7 @@ class RayUpstream(Upstream):
 
         if id not in self._known:
             self._known.add(id)
-            channel.send(request, done)
+            channel.send(Request.of(call, id), done)
 
 
 async def _watch_node() -> None:
@@ -201,10 +202,10 @@ def _dismiss_clients(channel: Channel) -> None:
     channel.closed = asyncio.get_running_loop().create_future()
 
 
-async def _result(channel: Channel, request: Request) -> Any:
-    """Return a request's result, or None if it fails or is slow."""
-    response: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    channel.send(request, partial(set_outcome, response))
+async def _result(channel: Channel, call: Call[R]) -> R | None:
+    """Return a call's result, or None if it fails or is slow."""
+    response: asyncio.Future[R] = asyncio.get_running_loop().create_future()
+    channel.send(Request.of(call), partial(set_outcome, response))
     with suppress(CallFailed, PaxosError, TimeoutError):
         return await asyncio.wait_for(response, UNREACHABLE_AFTER_S / 2)
     return None

@@ -24,7 +24,7 @@ class Channel(ABC):
 
     @abstractmethod
     def send(self, request: Request, done: Done) -> None:
-        """Forward a request. See `gateway_calls`."""
+        """Forward a request whose method `wire.calls` declares."""
 
     def ask_stage(self, pickled_group: bytes, done: LineDone) -> None:
         """Serve `GROUP_STAGE`."""

@@ -161,7 +161,7 @@ class LargeMap:
 
     def _send(self, packed: PackedValue, deadline: CallDeadline) -> None:
         while not send(self._client.link.value_stores, packed, deadline):
-            if deadline.trouble and not self._client.is_folder_client:
+            if deadline.trouble and not self._client.is_remote:
                 log.warning(
                     "%r: a value is not stored yet%s. Retrying. Check that the voters can reach "
                     "this process at its Ray address, ray.util.get_node_ip_address()",

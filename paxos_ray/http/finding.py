@@ -8,8 +8,8 @@ from concurrent.futures import Future
 from typing import Any
 
 from paxos_ray import Actors, IslandError, PaxosError, UnknownObject
-from paxos_ray.embedding.named_groups import NamedGroup
 from paxos_ray.http.waiting import within
+from paxos_ray.remote_clients.named_groups import NamedGroup
 
 log = logging.getLogger("paxos_ray")
 

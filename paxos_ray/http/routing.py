@@ -9,13 +9,13 @@ from uuid import UUID
 from fastapi import APIRouter, params
 
 from paxos_ray import Actors, Duration, InvalidArgument
-from paxos_ray.embedding.named_groups import NamedGroup, kinds_of_methods
 from paxos_ray.http.builder import KEY_TYPES, Builder, FindGroup
 from paxos_ray.http.finding import Finder
 from paxos_ray.http.operations import ERRORS
 from paxos_ray.http.routes import Route
 from paxos_ray.http.runs import Runs
 from paxos_ray.http.signatures import Signature
+from paxos_ray.remote_clients.named_groups import NamedGroup, kinds_of_methods
 
 
 def router(

@@ -21,6 +21,7 @@ from paxos_ray.island.relay_renewal import restart_coordinator
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import actors_of, call_ray
+from paxos_ray.wire import calls
 from paxos_ray.wire.errors import Superseded, TimedOut, UpgradeNeeded, old_package_text
 from paxos_ray.wire.events import counted, event_now
 from paxos_ray.wire.legacy_texts import outdated_newcomers
@@ -51,7 +52,7 @@ def replace_citizens(
         if progress.government is not None and progress.government.citizens.keys().isdisjoint(ids):
             return progress
         # Resend on every poll, because a restarted coordinator forgets the request.
-        control.ask("renew", with_grace(deadline), (*ids, start.target.version))
+        control.ask(calls.renew((*ids, start.target.version)), with_grace(deadline))
         return replace(progress, shaped=False)
 
     task = f"renewal of island {island!r}"
@@ -69,7 +70,7 @@ def stop_replacing(
 
     `meanwhile` is called while no coordinator is running.
     """
-    control.ask("alive", deadline)  # an acting deputy would not know about the renewal
+    control.ask(calls.alive(), deadline)  # an acting deputy would not know about the renewal
     progress = control.progress(deadline)
     remaining = left_to_renew(progress)
     if not remaining:
@@ -131,8 +132,8 @@ def reissue_target(
     waiting and resending their request. An autoscaled target cannot name `leaving` citizens.
     """
     if target.autoscale is not None:
-        return control.set_target("autoscale", target, deadline, target.autoscale)
-    return control.set_target("want", target, deadline, target.citizens, leaving)
+        return control.set_autoscale(target, deadline, target.autoscale)
+    return control.set_size(target, deadline, target.citizens, leaving)
 
 
 def read_level(control: Control, deadline: Deadline) -> int:

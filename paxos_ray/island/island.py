@@ -24,6 +24,7 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.errors import (
     IslandReplaced,
     IslandShutDown,
@@ -273,9 +274,7 @@ class Island(IslandActors):
         if leaving:
             leaving = checks.check_leaving(leaving, government, current.target.citizens - citizens)
             checks.check_only_voter(leaving, government, citizens)
-        target = self._control.set_target(
-            "want", current.target, deadline, citizens, tuple(leaving)
-        )
+        target = self._control.set_size(current.target, deadline, citizens, tuple(leaving))
         task = f"island {self.name!r} to {citizens} citizens"
         return self._control.await_target(task, target, timeout_s, progress)
 
@@ -304,7 +303,7 @@ class Island(IslandActors):
         if autoscale is not None:
             checks.check_releases(self._client, deadline)
             checks.check_autoscale(autoscale, current.settings)
-        self._control.set_target("autoscale", current.target, deadline, autoscale)
+        self._control.set_autoscale(current.target, deadline, autoscale)
 
     def renew(
         self, *, timeout_s: Duration = 600.0, progress: bool | None = None, keep_level: bool = False
@@ -758,7 +757,7 @@ class Island(IslandActors):
             RayNotInitialised: This process is not connected to Ray.
         """
         limit = Deadline(deadline - time.monotonic())
-        return self._control.ask(method, limit, *arguments, attempt_s=step_s)
+        return self._control.ask(Call(method, arguments), limit, attempt_s=step_s)
 
 
 def attach_on_ray(name: str, credentials: Credentials) -> Island:

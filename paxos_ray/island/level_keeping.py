@@ -34,6 +34,7 @@ from paxos_ray.transport.older_releases import citizens_of, introductions_of
 from paxos_ray.transport.peer import PendingRequest
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level, stored_kept_level
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import unseal
 from paxos_ray.wire.errors import NotAdmitted, PaxosError, Superseded, TimedOut, UpgradeNeeded
 from paxos_ray.wire.events import event_now
@@ -311,5 +312,5 @@ def _level_after_new_offers(control: Control, deadline: Deadline) -> int:
     entry, so this writes an empty one behind it.
     """
     reissue_target(control, control.progress(deadline).target, deadline)
-    answer: ClientAnswer = unseal(control.ask("write", deadline, encode_pass()))
+    answer: ClientAnswer = unseal(control.ask(calls.write(encode_pass()), deadline))
     return answer.level

@@ -16,6 +16,7 @@ from paxos_ray.transport.lookup import holds_name
 from paxos_ray.transport.older_releases import is_older_relay
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, named
+from paxos_ray.wire import calls
 from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
 from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import DEPUTIES, DEPUTY, DEPUTY_IDLE_TIMEOUT_S
@@ -42,7 +43,7 @@ def restart_older_relays(control: Control, deadline: Deadline) -> None:
     if deputy is not None and is_older_relay(deputy, PING_TIMEOUT_S):
         if holds_name(island, coordinator):
             call_ray(ray.kill, deputy, no_restart=False)
-    old_pid = control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S)
+    old_pid = control.ask(calls.alive(), deadline, attempt_s=PING_TIMEOUT_S)
     if is_older_relay(coordinator.actor, ATTEMPT_TIMEOUT_S):
         call_ray(ray.kill, coordinator.actor, no_restart=False)
         _await_successor(control, old_pid, deadline)
@@ -81,7 +82,7 @@ def restart_coordinator(
     `meanwhile` is called while the new process starts.
     """
     island, coordinator = control.client.island, control.client.coordinator
-    old_pid = control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S)
+    old_pid = control.ask(calls.alive(), deadline, attempt_s=PING_TIMEOUT_S)
     # This call wakes the deputy. Clients would find it anyway, but later.
     with contextlib.suppress(ValueError, CallFailed):
         deputy = Peer(named(DEPUTY, island), coordinator.credentials)
@@ -93,7 +94,7 @@ def restart_coordinator(
 
 def _await_successor(control: Control, old_pid: int, deadline: Deadline) -> None:
     """Wait until another process is the coordinator. Raises `TimedOut`."""
-    while control.ask("alive", deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
+    while control.ask(calls.alive(), deadline, attempt_s=PING_TIMEOUT_S) == old_pid:
         blocking.sleep(RETRY_DELAY_S)
 
 

@@ -24,6 +24,7 @@ from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.errors import InvalidClass, format_error
 from paxos_ray.process_changes import Hold
 from paxos_ray.retry import Backoff, spawn
+from paxos_ray.wire import calls
 from paxos_ray.wire.errors import IslandShutDown, PaxosError
 from paxos_ray.wire.requests import REQUEST, PlainRequest, parse_request
 
@@ -58,14 +59,43 @@ def disconnect(client: Client) -> None:
     client.close(IslandShutDown("this host has ended"))
 
 
-class LocalHosts(SharedEnvironment):
+class HostsWithoutRay:
+    """The parts of `Hosts` that concern Ray, for a process that does not use it for this island."""
+
+    environments = None
+    unheard_errors: list[str] | None = None
+
+    def knows_actor(self, handle: Any) -> bool:
+        """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
+        return True
+
+    def is_detached(self, handle: Any) -> bool:
+        """See `Hosts.is_detached`. These hosts are not processes that could exit."""
+        return True
+
+    def is_task(self, awaitable: Any) -> bool:
+        """Return False: this island ignores Ray, so cancelling a step leaves its task running."""
+        return False
+
+    def begin_task(self, function: Any, *args: Any) -> None:
+        """See `is_task`."""
+
+    def cancel_task(self, reference: Any, force: bool) -> None:
+        """See `is_task`."""
+
+    def watch_task(self, function: Any, reference: Any) -> asyncio.Task[Exception] | None:
+        """See `is_task`."""
+        return None
+
+    def check_options(self, options: Mapping[str, Any]) -> None:
+        """Ray's options have no effect here."""
+
+
+class LocalHosts(HostsWithoutRay, SharedEnvironment):
     """The `Hosts` of an in-process island, and their supervisor.
 
     Each host gets its own client from `new_client`, as a separate process would.
     """
-
-    environments = None
-    unheard_errors: list[str] | None = None
 
     poll_interval_s = 1.0
     """How often to poll the stores while the hosts are stable."""
@@ -93,7 +123,7 @@ class LocalHosts(SharedEnvironment):
         service, loop = self._services.get(host), shared_loop()
         if service is None:
             loop.call_soon(done, None, ProcessEnded("the host has ended"))
-        elif method == "exchange":
+        elif method == calls.exchange.name:
             self._unanswered[done] = host
             loop.call_soon(service.exchange, arguments[0], partial(self._respond, done))
         elif method == REQUEST:
@@ -105,34 +135,9 @@ class LocalHosts(SharedEnvironment):
         """See `Hosts.supervise`."""
         shared_loop().call_soon_threadsafe(self._start)
 
-    def knows_actor(self, handle: Any) -> bool:
-        """See `Hosts.knows_actor`. This island has no cluster that it could outlive."""
-        return True
-
-    def is_detached(self, handle: Any) -> bool:
-        """See `Hosts.is_detached`. These hosts are not processes that could exit."""
-        return True
-
-    def is_task(self, awaitable: Any) -> bool:
-        """Return False: this island ignores Ray, so cancelling a step leaves its task running."""
-        return False
-
-    def begin_task(self, function: Any, *args: Any) -> None:
-        """See `is_task`."""
-
-    def cancel_task(self, reference: Any, force: bool) -> None:
-        """See `is_task`."""
-
-    def watch_task(self, function: Any, reference: Any) -> asyncio.Task[Exception] | None:
-        """See `is_task`."""
-        return None
-
     def now_ms(self) -> int:
         """See `Hosts.now_ms`."""
         return self._server.now_ms
-
-    def check_options(self, options: Mapping[str, Any]) -> None:
-        """Ray's options have no effect here."""
 
     # -- for subclasses -----------------------------------------------------------------------
 

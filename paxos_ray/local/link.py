@@ -19,16 +19,18 @@ from paxos_ray.client.interfaces import (
     ValueStores,
 )
 from paxos_ray.core.position import Position
-from paxos_ray.local.server import Done, IslandServer
+from paxos_ray.local.server import Done, IslandEndpoint
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.messages import ReplicaRoster
-from paxos_ray.wire.requests import REQUEST, Request
+from paxos_ray.wire.requests import Request
 from paxos_ray.wire.signing import Credentials
 
 
 class LocalProcess(RemoteProcess):
     """Calls the methods of the island's server."""
 
-    def __init__(self, server: IslandServer) -> None:
+    def __init__(self, server: IslandEndpoint) -> None:
         self._server = server
         self.credentials = server.credentials
 
@@ -38,7 +40,7 @@ class LocalProcess(RemoteProcess):
 
     def request(self, request: Request[Any]) -> RemoteCall:
         """Send a request, from any thread."""
-        return self._server.call(REQUEST, tuple(request.plain()))
+        return self._server.call(*calls.request(*request.plain()))
 
     def __getattr__(self, method: str) -> _Method:
         return _Method(self._server, method)
@@ -47,7 +49,7 @@ class LocalProcess(RemoteProcess):
 class _Method(NamedTuple):
     """A server method that is called through `remote`."""
 
-    server: IslandServer
+    server: IslandEndpoint
     name: str
 
     def remote(self, *arguments: Any) -> RemoteCall:
@@ -91,7 +93,7 @@ class LocalLink(Link):
 
     references: References = NoReferences()
 
-    def __init__(self, island: str, server: IslandServer, hosts: Hosts) -> None:
+    def __init__(self, island: str, server: IslandEndpoint, hosts: Hosts) -> None:
         self.island = island
         self._hosts = hosts
         self.known = threading.Event()
@@ -145,13 +147,13 @@ class LocalLink(Link):
         return self.end()
 
     @override
-    def query(self, query: str | Request[Any], *arguments: Any) -> Any:
-        if isinstance(query, str):
-            return getattr(self.coordinator, query).remote(*arguments)
+    def query(self, query: Call[Any] | Request[Any]) -> Any:
+        if isinstance(query, Call):
+            return self._server.call(*query)
         return self.coordinator.request(query)
 
     @override
-    async def ask_deputy(self, method: str, *arguments: Any, limit_s: float) -> None:
+    async def ask_deputy(self, call: Call[Any], limit_s: float) -> None:
         return None
 
     @override
@@ -200,7 +202,7 @@ class LocalLink(Link):
         return local_client, (self.island, self._server.id)
 
 
-_servers: WeakValueDictionary[str, IslandServer] = WeakValueDictionary()
+_servers: WeakValueDictionary[str, IslandEndpoint] = WeakValueDictionary()
 
 
 def local_client(island: str, id: str) -> Client:

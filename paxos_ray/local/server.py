@@ -17,6 +17,8 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import NoAnswer, RemoteCall, ValueStores
 from paxos_ray.process_changes import Hold
 from paxos_ray.retry import spawn
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Method
 from paxos_ray.wire.requests import Handlers, parse_request
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
@@ -68,60 +70,77 @@ def outcome_of(call: Callable[..., Any], *arguments: Any) -> tuple[Any, Exceptio
         return None, error
 
 
-class IslandServer(ABC):
-    """Acts as both the coordinator and the only citizen of an island.
-
-    Subclasses implement the methods that clients call on those two, under the same names, and
-    provide the request `handlers`.
-    """
-
-    blocking_methods = frozenset({"watch", "holders", "look"})
-    """Methods that run in a thread when called from the event loop."""
+class IslandEndpoint(ABC):
+    """What a `LocalLink` calls: an island's server in this process, or a proxy for a remote one."""
 
     has_real_time = True
     """See `Link.has_real_time`."""
 
     credentials: Credentials = NO_SECRET
     value_stores: ValueStores
-    handlers: Handlers
 
     def __init__(self, citizen_id: str) -> None:
         self.citizen_id = citizen_id
-        self.node = citizen_id
-        """The address of the node where the hosts run."""
         self.id = os.urandom(8).hex()
         self.running = True
+        self.clients: list[Client] = []
+        """The island's clients, starting with the program's own."""
+
+    @abstractmethod
+    def end(self, island: str) -> Exception | None:
+        """Return the error that calls raise if the island has stopped, or None."""
+
+    @abstractmethod
+    def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
+        """Call a method from the event loop. `done` also runs in the loop."""
+
+    @abstractmethod
+    def call(self, method: str, arguments: tuple[Any, ...]) -> RemoteCall:
+        """Call a method from any thread."""
+
+
+class IslandServer(IslandEndpoint):
+    """Acts as both the coordinator and the only citizen of an island.
+
+    Subclasses implement the methods that `wire.calls` declares for those two, under the same names,
+    and provide the request `handlers`.
+    """
+
+    immediate_methods: frozenset[Method[..., Any]] = frozenset()
+    """The methods that are declared as blocking, but never block in this server."""
+
+    handlers: Handlers
+
+    def __init__(self, citizen_id: str) -> None:
+        super().__init__(citizen_id)
+        self.node = citizen_id
+        """The address of the node where the hosts run."""
         self.hold = Hold()
         self.lifetime = ExitStack()
         """Undoes process-wide changes when the island shuts down."""
-        self.clients: list[Client] = []
-        """The island's clients, starting with the program's own."""
 
     @property
     @abstractmethod
     def now_ms(self) -> int:
         """The island's wall clock."""
 
-    @abstractmethod
-    def end(self, island: str) -> Exception | None:
-        """Return the error that calls raise if the island has stopped, or None."""
-
     def request(self, name: str, fields: dict[str, Any]) -> Any:
-        """Serve a request. This is the method that `REQUEST` names."""
+        """Serve a request. See `calls.request`."""
         return self.handlers.answer(parse_request(name, fields))
 
+    @override
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
-        """Call a method from the event loop. `done` also runs in the loop."""
         call = getattr(self, method)
 
         async def wait() -> None:
             done(*await in_thread(outcome_of, call, *arguments))
 
-        if method in self.blocking_methods:
+        declared = calls.METHODS[method]
+        if declared.blocks and declared not in self.immediate_methods:
             spawn(wait())
         else:
             asyncio.get_running_loop().call_soon(done, *outcome_of(call, *arguments))
 
+    @override
     def call(self, method: str, arguments: tuple[Any, ...]) -> RemoteCall:
-        """Call a method from any thread."""
         return CompletedCall(*outcome_of(getattr(self, method), *arguments))

@@ -47,6 +47,8 @@ from paxos_ray.transport.ray_calls import RayConnection, call_ray, named, names
 from paxos_ray.transport.ray_internals import NO_ACTOR, is_serializing_value
 from paxos_ray.transport.relay_lines import RelayLines
 from paxos_ray.transport.worker_process import current_task, is_idle, process_tree
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.errors import (
     IslandReplaced,
     IslandShutDown,
@@ -122,13 +124,13 @@ class RayLink(RayConnection):
         relays = self.relay, self.coordinator, *self.failover.deputies.values()
         return [relay for relay in dict.fromkeys(relays) if relay is not None]
 
-    def query(self, query: str | Request[Any], *arguments: Any) -> Query:
+    def query(self, query: Call[Any] | Request[Any]) -> Query:
         """See `Link.query`."""
-        return Query(self.failover, query, *arguments)
+        return Query(self.failover, query)
 
-    async def ask_deputy(self, method: str, *arguments: Any, limit_s: float) -> Any:
+    async def ask_deputy(self, call: Call[Any], limit_s: float) -> Any:
         """See `Link.ask_deputy`."""
-        query = AskDeputy(method=method, arguments=arguments)
+        query = AskDeputy(method=call.method, arguments=call.arguments)
         return await answer_of_deputy(self.failover, query, limit_s)
 
     def fail_over(self, silent_s: float, lost: bool) -> bool:
@@ -249,7 +251,7 @@ class RayLink(RayConnection):
     def roster(self) -> ReplicaRoster | None:
         """See `Link.roster`. Asks the coordinator first, then Ray."""
         try:
-            progress: Progress = self.query("progress").wait(_ROSTER_TIMEOUT_S)
+            progress: Progress = self.query(calls.progress()).wait(_ROSTER_TIMEOUT_S)
             if progress.government is not None:
                 roster = roster_of(progress.government)
                 living = tuple(id for id in roster.citizens if id in progress.living)

@@ -12,6 +12,7 @@ from paxos_ray.client.interfaces import CallFailed, NoAnswer, ProcessEnded, Proc
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.rpc import translate_error
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.errors import NotAdmitted, PaxosError, UpgradeNeeded
 from paxos_ray.wire.requests import REQUEST, AskDeputy, Request
 
@@ -32,13 +33,13 @@ class Query:
     connection to the coordinator keeps waiting for it.
     """
 
-    def __init__(self, failover: Failover, query: str | Request[Any], *arguments: Any) -> None:
+    def __init__(self, failover: Failover, query: Call[Any] | Request[Any]) -> None:
         self._failover = failover
         self._deputy_calls: dict[Any, Any] = {}  # by deputy
         coordinator = failover.coordinator
-        if isinstance(query, str):
-            self._call = getattr(coordinator, query).remote(*arguments)
-            self._for_deputy = AskDeputy(method=query, arguments=arguments)
+        if isinstance(query, Call):
+            self._call = getattr(coordinator, query.method).remote(*query.arguments)
+            self._for_deputy = AskDeputy(method=query.method, arguments=query.arguments)
         else:
             self._call = coordinator.request(query)
             self._for_deputy = AskDeputy(method=REQUEST, arguments=tuple(query.plain()))

@@ -95,9 +95,21 @@ class Request(Generic[A_co]):
     Ray must be able to see them, so the response is neither sealed nor signed. The referenced
     objects must be sealed and signed instead.
     """
+    is_forwarded: ClassVar[bool]
+    """Whether a gateway accepts the request from its clients. Those to a citizen serve backups."""
+    has_deputy: ClassVar[bool]
+    """Whether a deputy answers it for the coordinator, which it can only if nothing changes."""
 
-    def __init_subclass__(cls, entry: str, has_references: bool = False) -> None:
+    def __init_subclass__(
+        cls,
+        entry: str,
+        has_references: bool = False,
+        is_forwarded: bool = False,
+        has_deputy: bool = False,
+    ) -> None:
         super().__init_subclass__()
+        cls.is_forwarded = is_forwarded
+        cls.has_deputy = has_deputy
         cls.entry = entry
         cls.has_references = has_references
         CLASSES[cls.__name__] = dataclasses.dataclass(frozen=True, kw_only=True)(cls)
@@ -233,13 +245,17 @@ class BeginSnapshot(Request[int], entry=CITIZEN_ENTRY):
     streamed: bool = False
 
 
-class FetchSnapshot(Request[list[Any] | int], entry=CITIZEN_ENTRY, has_references=True):
+class FetchSnapshot(
+    Request[list[Any] | int], entry=CITIZEN_ENTRY, has_references=True, is_forwarded=True
+):
     """Asks for a snapshot's pieces. Until they are ready, the response is a byte count."""
 
     number: int
 
 
-class FetchStreamed(Request[list[Any] | None], entry=CITIZEN_ENTRY, has_references=True):
+class FetchStreamed(
+    Request[list[Any] | None], entry=CITIZEN_ENTRY, has_references=True, is_forwarded=True
+):
     """Asks for the available pieces of stream `key`, starting at index `first`.
 
     After the last piece, the response is None.
@@ -256,7 +272,7 @@ class RowsAnswer(TypedDict, total=False):
     snapshot: tuple[Any, ...]
 
 
-class ReadRows(Request[RowsAnswer], entry=CITIZEN_ENTRY):
+class ReadRows(Request[RowsAnswer], entry=CITIZEN_ENTRY, is_forwarded=True):
     """Asks for the state file rows after `position`, given as the fields of a `CopyPosition`.
 
     If there are none, the citizen starts a snapshot, which may be `streamed`. If `with_references`
@@ -286,7 +302,7 @@ of references.
 """
 
 
-class WriteErasure(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY):
+class WriteErasure(Request[tuple[Any, ...] | None], entry=CITIZEN_ENTRY, is_forwarded=True):
     """Asks the citizen to remove erased actors from its state file.
 
     This covers erasures up to the position `awaited`, where `NOTHING` means the latest erasure. The
@@ -306,23 +322,28 @@ class KeepLevel(Request[None], entry=CITIZEN_SIDE_ENTRY):
 # -- to the coordinator: see `coordinator.requests` --------------------------------------------
 
 
-class ReadLimits(Request[Limits], entry=COORDINATOR_ENTRY):
+class ReadLimits(Request[Limits], entry=COORDINATOR_ENTRY, is_forwarded=True, has_deputy=True):
     """Asks for the memory limits, some of which apply to clients."""
 
 
-class ReadSamples(Request[tuple[tuple[Any, ...], ...]], entry=COORDINATOR_ENTRY):
+class ReadSamples(
+    Request[tuple[tuple[Any, ...], ...]],
+    entry=COORDINATOR_ENTRY,
+    is_forwarded=True,
+    has_deputy=True,
+):
     """Asks for the fields of each `Sample` after the wall-clock time `since`."""
 
     since: float
 
 
-class ReadEvents(Request[Rows], entry=COORDINATOR_ENTRY):
+class ReadEvents(Request[Rows], entry=COORDINATOR_ENTRY, is_forwarded=True, has_deputy=True):
     """Records the `new` events, and then asks for all of the island's events."""
 
     new: Rows = ()
 
 
-class ReadEnvironment(Request[tuple[Any, ...]], entry=COORDINATOR_ENTRY):
+class ReadEnvironment(Request[tuple[Any, ...]], entry=COORDINATOR_ENTRY, has_deputy=True):
     """Asks for the `Environment` fields of the job that launched the island."""
 
 
@@ -390,7 +411,7 @@ class AskDeputy(Request[Any], entry=DEPUTY_ENTRY):
     arguments: tuple[Any, ...]
 
 
-class ReportActivity(Request[tuple[Any, ...]], entry=HOST_ENTRY):
+class ReportActivity(Request[tuple[Any, ...]], entry=HOST_ENTRY, is_forwarded=True):
     """Asks a host for its `HostActivity`, as a plain tuple.
 
     If an encoded `key` is given, only that actor's turns are included.
@@ -399,7 +420,7 @@ class ReportActivity(Request[tuple[Any, ...]], entry=HOST_ENTRY):
     key: str | None = None
 
 
-class ReportWaits(Request[tuple[Any, ...]], entry=HOST_ENTRY):
+class ReportWaits(Request[tuple[Any, ...]], entry=HOST_ENTRY, is_forwarded=True):
     """Asks a host for the plain `Awaited` of the actor with this encoded `key`.
 
     By default, the response lists only waits that can prove a deadlock. With `is_complete`, it also

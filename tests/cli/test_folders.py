@@ -18,12 +18,13 @@ import paxos_ray
 from paxos_ray.cli import folders
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.cli.ui.live import live_endpoints
-from paxos_ray.embedding import command_client, command_server
+from paxos_ray.embedding import command_server
 from paxos_ray.embedding.ownership import current_owner
-from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.lines import local
 from paxos_ray.lines.handshake import Handshake
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.remote_clients import command_proxy
+from paxos_ray.remote_clients.stored_folder import StoredFolder
 from tests.released.installed import OLDEST_SERVED_RELEASE
 from tests.support.soon import SOON_S, until
 
@@ -64,7 +65,7 @@ class Bell:
 def embed(tmp_path, monkeypatch):
     """Embeds "shop" in the folder `state` of the working directory."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(command_client, "_RELOAD_S", 0.0)
+    monkeypatch.setattr(command_proxy, "_RELOAD_S", 0.0)
     monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", SOON_S)
     made = []
 
@@ -286,7 +287,7 @@ def test_an_island_with_a_secret_needs_it(embed, run, monkeypatch, is_running):
 
 def test_a_command_using_another_protocol_is_rejected(embed, run, monkeypatch):
     embed()
-    monkeypatch.setattr(command_client, "PROTOCOL", 2)
+    monkeypatch.setattr(command_proxy, "PROTOCOL", 2)
     result = run("objects shop")
     assert (result.code, "restart the program" in result.err) == (Exit.REFUSED, True)
 
@@ -382,7 +383,7 @@ def test_a_dead_command_keeps_no_lock(embed, monkeypatch, changes_hands):
         island.lock("till").acquire()
         proxy, _ = opened._attached["shop"]
         if changes_hands:
-            monkeypatch.setattr(command_client, "_RELOAD_S", SOON_S)
+            monkeypatch.setattr(command_proxy, "_RELOAD_S", SOON_S)
             owner.shutdown()
         proxy.fail(paxos_ray.IslandShutDown("killed"))
         embed(session_ms=3_600_000).lock("till").acquire(timeout_s=SOON_S)

@@ -19,6 +19,7 @@ import paxos_ray
 from paxos_ray import Position
 from paxos_ray.island.samples import recent_samples
 from paxos_ray.transport.ray_calls import names
+from paxos_ray.wire import calls
 from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import COORDINATOR, DEPUTY, HOST, STARTER, Limits
 from tests.cluster import traffic, work
@@ -229,7 +230,7 @@ def use_everything(name):
     with island.log() as entries:
         island.counter("visits").increment(1)
         assert next(entries)
-    holders = island._client.link.query("holders", Position(0, 0), None, 0.0).wait(SOON_S)
+    holders = island._client.link.query(calls.holders(Position(0, 0), None, 0.0)).wait(SOON_S)
     assert island.government().leader == holders[-1]
     assert len(island.government().parliament) == 3
     assert {"launched", "deputy"} <= {event.kind for event in island.events()}

@@ -21,8 +21,8 @@ from paxos_ray.transport.ray_calls import actors_of
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import DEPUTY
-from tests.embedding.clients.orders import Order
 from tests.island.load import Load
+from tests.remote_clients.orders import Order
 from tests.support import soon
 from tests.support.soon import SOON_S, is_whole, until
 

@@ -11,10 +11,11 @@ from paxos_ray.coordinator.relaying import quorum
 from paxos_ray.core.government import Citizen
 from paxos_ray.machines.level import Feature
 from paxos_ray.transport.peer import Peer
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import NoQuorum, TimedOut
 from paxos_ray.wire.events import from_rows
-from paxos_ray.wire.requests import REQUEST, AskDeputy, BriefDeputy, ReadEvents
+from paxos_ray.wire.requests import AskDeputy, BriefDeputy, ReadEvents
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, SECOND_DEPUTY
 from paxos_ray.wire.signing import NO_SECRET
 from tests.virtual.cluster import HEAD, HEALTH_CHECKS_S, Handle
@@ -339,13 +340,13 @@ def test_a_client_that_cannot_reach_the_coordinator_still_finds_the_voters(role)
         await keeps_serving(island, ANY)
         writer = island.writers[machines[role]]
 
-        def ask(*query):
-            return run_in(writer.process, lambda: writer.client.link.ask_deputy(*query, limit_s=2))
+        def ask(query):
+            return run_in(writer.process, lambda: writer.client.link.ask_deputy(query, limit_s=2))
 
         assert not island.acting_machines()
-        assert await ask("read", seal([])) is not None
-        assert (await ask("progress")).government == island.government
-        assert await ask("progress", -1, 0.0) is None, "only the coordinator knows what is underway"
+        assert await ask(calls.read(seal([]))) is not None
+        assert (await ask(calls.progress())).government == island.government
+        assert await ask(calls.progress(-1, 0.0)) is None, "only the coordinator knows the rest"
 
     play(scenario, 3, 4)
 
@@ -489,13 +490,13 @@ def test_a_client_that_cannot_reach_the_coordinator_still_gets_its_report(role):
         await keeps_serving(island, ANY)
         writer = island.writers[machines[role]]
 
-        def ask(*query):
-            return run_in(writer.process, lambda: writer.client.link.ask_deputy(*query, limit_s=5))
+        def ask(query):
+            return run_in(writer.process, lambda: writer.client.link.ask_deputy(query, limit_s=5))
 
-        report, expected = await ask("survey", False, 2.0), await island.report()
+        report, expected = await ask(calls.survey(False, 2.0)), await island.report()
         assert (report.node, report.broken_links) == (expected.node, expected.broken_links)
-        assert from_rows(await ask(REQUEST, *ReadEvents().plain()))
-        assert await ask("survey", True, 2.0) is None, "digests are too expensive to repeat"
+        assert from_rows(await ask(calls.request(*ReadEvents().plain())))
+        assert await ask(calls.survey(True, 2.0)) is None, "digests are too expensive to repeat"
 
     play(scenario, 3, 4)
 

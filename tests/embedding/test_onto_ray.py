@@ -14,8 +14,8 @@ import ray
 
 import paxos_ray
 from paxos_ray import NotStored, StorageError, attach, launch
-from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.island import launcher
+from paxos_ray.remote_clients.stored_folder import StoredFolder
 from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.owner import OWNER
 from tests.island.stored_files import is_free

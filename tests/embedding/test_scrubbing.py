@@ -15,8 +15,8 @@ from paxos_ray.coordinator import health
 from paxos_ray.durable.calling import caller
 from paxos_ray.durable.calling.host_calls import HostCalls
 from paxos_ray.embedding import reports
-from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.machines.actors.schema.keys import encode_key, slot_of
+from paxos_ray.remote_clients.stored_folder import StoredFolder
 from paxos_ray.storage.archives.writer import ArchiveWriter
 from paxos_ray.wire.events import REDACTED
 from tests.durable.customers import LONG_KEY, PLACES, Customer, marker, places_in

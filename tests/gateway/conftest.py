@@ -1,7 +1,7 @@
 import pytest
 
-from tests.embedding.clients.conftest import without_leftover_test_islands  # noqa: F401
-from tests.embedding.clients.shop import Shop
+from tests.remote_clients.conftest import without_leftover_test_islands  # noqa: F401
+from tests.remote_clients.shop import Shop
 from tests.support.gateways import Gateways
 
 

@@ -13,8 +13,8 @@ import paxos_ray
 from paxos_ray.cli.exit_codes import Exit
 from paxos_ray.client.outages import outages
 from paxos_ray.embedding.remote_sessions import CLIENTS, read_clients
-from tests.embedding.clients.shop import Shop
 from tests.released.installed import unpacked
+from tests.remote_clients.shop import Shop
 from tests.support.gateways import SECRET
 from tests.support.soon import SOON_S, until
 

@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import paxos_ray
-from paxos_ray.embedding.clients import gateway_proxy
 from paxos_ray.lines import gateway_line
 from paxos_ray.lines.gateway_protocol import MARK, RECEPTION, Verdict
+from paxos_ray.remote_clients import gateway_proxy
 from paxos_ray.wire.addresses import parse_gateway
 from tests.gateway.peers import local_gateway
 from tests.support.gateways import SECRET, disconnect, make_certificate

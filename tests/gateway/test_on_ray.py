@@ -9,8 +9,8 @@ import httpx
 import pytest
 
 import paxos_ray
-from tests.embedding.clients.orders import Item, Order, OutOfStock
-from tests.embedding.clients.shop import Shop
+from tests.remote_clients.orders import Item, Order, OutOfStock
+from tests.remote_clients.shop import Shop
 from tests.support.gateways import SECRET, Gateways
 from tests.support.soon import SOON_S, is_whole, until
 
@@ -93,7 +93,7 @@ def test_one_setting_selects_the_gateway_or_ray(direct, gateway, cluster, tmp_pa
     with Shop(tmp_path) as shop:
         for count, address in enumerate((gateway.url, cluster), 1):
             program = source.format(address, SECRET, count, address == cluster)
-            shop.finish("from tests.embedding.clients.orders import Item\n" + dedent(program))
+            shop.finish("from tests.remote_clients.orders import Item\n" + dedent(program))
 
 
 @pytest.mark.parametrize("victim", ["leader", "coordinator"])

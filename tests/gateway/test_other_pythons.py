@@ -10,12 +10,12 @@ import sys
 
 import pytest
 
-from tests.embedding.clients.shop import Shop
+from tests.remote_clients.shop import Shop
 
 pytestmark = pytest.mark.slow
 
 PRETEND = """
-from paxos_ray.embedding.clients import gateway_proxy
+from paxos_ray.remote_clients import gateway_proxy
 from paxos_ray.machines.pickling import by_name
 gateway_proxy.PYTHON = by_name._PYTHON = "3.99"
 """
@@ -46,7 +46,7 @@ island.serve_forever()
 """
 
 CLIENT = """
-from tests.embedding.clients.orders import Item, OutOfStock
+from tests.remote_clients.orders import Item, OutOfStock
 
 island = paxos_ray.attach("shop", **PLACE)
 assert island.counter("sold").increment() == 1

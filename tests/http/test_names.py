@@ -95,7 +95,7 @@ def test_a_class_that_differs_from_the_deployed_one(
 def test_a_slow_search_blocks_nothing_and_is_shared(
     listen: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from paxos_ray.embedding.named_groups import NamedGroup
+    from paxos_ray.remote_clients.named_groups import NamedGroup
 
     def find(_: Any) -> Any:
         searches.append(None)

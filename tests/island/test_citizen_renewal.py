@@ -23,7 +23,7 @@ NEXT_TARGET = IDLE.target.next(IDLE.target.citizens)
 def control_with(*progress: Progress) -> Mock:
     """Return a control whose coordinator reports this progress, one value for each call."""
     control = Mock(progress=Mock(side_effect=progress), confirm=lambda progress, _: progress)
-    control.set_target.return_value = NEXT_TARGET
+    control.set_size.return_value = NEXT_TARGET
     control.await_target = lambda *given, **named: Control.await_target(control, *given, **named)
     return control
 
@@ -33,7 +33,7 @@ def test_a_request_to_renew_names_the_target_that_it_started_with() -> None:
     with pytest.raises(Superseded):
         citizen_renewal.replace_citizens(control, ("a",), SOON_S, Deadline(SOON_S), False)
     (request,) = control.ask.call_args_list
-    assert request.args[2] == ("a", IDLE.target.version)
+    assert request.args[0] == ("renew", (("a", IDLE.target.version),))
 
 
 def test_a_stop_does_not_claim_success_after_another_renewal(

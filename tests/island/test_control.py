@@ -28,7 +28,7 @@ def set_target(answers: list[TargetSize], last: TargetSize) -> tuple[TargetSize,
     coordinator = SimpleNamespace(want=SimpleNamespace(remote=want))
     client = SimpleNamespace(island="rome", coordinator=coordinator, check=lambda: None)
     control = Control(client)  # type: ignore[arg-type]
-    return control.set_target("want", last, Deadline(60), 7, ()), versions
+    return control.set_size(last, Deadline(60), 7, ()), versions
 
 
 @pytest.mark.parametrize(

@@ -72,10 +72,10 @@ def test_the_citizens_start_before_the_coordinator_is_asked(
     early: list[str] = []
     ask = Control.ask
 
-    def noting(self: Control, method: str, *arguments: Any, **options: Any) -> Any:
-        if method == "found":
+    def noting(self: Control, call: Any, *arguments: Any, **options: Any) -> Any:
+        if call.method == "found":
             early.extend(actors_of(name, CITIZEN))
-        return ask(self, method, *arguments, **options)
+        return ask(self, call, *arguments, **options)
 
     monkeypatch.setattr(Control, "ask", noting)
     island = get(name)
@@ -160,13 +160,13 @@ def test_a_failed_launch_does_not_affect_another_client_s_island(
     other: list[Any] = []
     ask = Control.ask
 
-    def replaced(self: Control, method: str, *arguments: Any, **options: Any) -> Any:
-        if method == "found" and not other:
+    def replaced(self: Control, call: Any, *arguments: Any, **options: Any) -> Any:
+        if call.method == "found" and not other:
             other.append(self)
             attach(name).shutdown()
             other[0] = launch(name, timeout_s=SOON_S, progress=False)
             raise TimedOut("too late")
-        return ask(self, method, *arguments, **options)
+        return ask(self, call, *arguments, **options)
 
     monkeypatch.setattr(Control, "ask", replaced)
     with pytest.raises(TimedOut, match="too late"):

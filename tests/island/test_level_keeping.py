@@ -89,7 +89,7 @@ class Cluster:
         """Replace citizens as the coordinator would, and raise the level if they all offer that."""
         for id in ids:
             self.citizens[id] = Citizen(kept=int(self.values.get(KEY, 0)))
-        self.set_target()
+        self.set_size()
 
     def _run_stage(self, name):
         self.stages.get(name, self.replace if name == "replace_citizens" else bool)()
@@ -106,12 +106,12 @@ class Cluster:
             to_renew=self.to_renew,
         )
 
-    def set_target(self, *_):
+    def set_size(self, *_):
         offered = min(citizen.introduction().level for citizen in self.citizens.values())
         self.level = max(self.level, offered)
 
-    def ask(self, method, _deadline, _body):
-        assert method == "write"
+    def ask(self, call, _deadline):
+        assert call.method == "write"
         if self.is_raise_in_flight:
             self.level = LEVEL
         return seal(ClientAnswer(Position(1, 1), b"", self.level))
@@ -150,7 +150,7 @@ def test_citizens_that_have_already_joined_are_told(cluster):
     last = Citizen()  # it has started, but Ray does not list it yet
     cluster.interrupt()
     cluster.citizens["c"] = last
-    cluster.set_target()
+    cluster.set_size()
     assert cluster.level == OLD
 
 

@@ -18,6 +18,7 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.island.control import Control
 from paxos_ray.retry import Deadline
+from paxos_ray.wire import calls
 from paxos_ray.wire.reports import IslandReport, Progress, confirmed_progress
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.coordinator.fake_citizens import Silent
@@ -54,8 +55,8 @@ def control_with(*answering: str) -> Control:
     progress = Progress("r", Settings(), TARGET, True, GOVERNMENT, tuple("abcd"), (), 1)
     groups = list(answering)
 
-    def ask(method: str, *_: Any, **__: Any) -> Any:
-        if method == "progress":
+    def ask(call: calls.Call[Any], *_: Any, **__: Any) -> Any:
+        if call.method == "progress":
             return progress
         ids = groups.pop(0) if len(groups) > 1 else groups[0]
         reports: Any = tuple(SimpleNamespace(id=id, catch_up=None) for id in ids)
@@ -92,7 +93,7 @@ def test_no_timeout_interrupts_the_wait_for_a_copy_that_advances(
     copies: list[tuple[int, str]], waits: bool
 ) -> None:
     control, deadline = control_with("abc"), Deadline(SOON_S)
-    answers = [*(progress_of_copy(*copy) for copy in copies), control.ask("progress")]
+    answers = [*(progress_of_copy(*copy) for copy in copies), control.ask(calls.progress())]
 
     def poll(_: int) -> Progress:
         deadline.postpone(-SOON_S)
@@ -103,7 +104,7 @@ def test_no_timeout_interrupts_the_wait_for_a_copy_that_advances(
 
 
 def test_the_status_is_not_shaped_while_a_citizen_catches_up() -> None:
-    report = control_with("abcd").ask("survey")
+    report = control_with("abcd").ask(calls.survey(False, 0.0))
     report.citizen_reports[2].catch_up = "catches up from the log: 2 MB", 7
     progress = confirmed_progress(report)
     assert (progress.shaped, progress.copied_bytes) == (False, 7)

@@ -55,7 +55,7 @@ def island(coordinator: Coordinator, monkeypatch: pytest.MonkeyPatch) -> Island:
     monkeypatch.setattr(control, "time", coordinator)
     monkeypatch.setattr("paxos_ray.retry.real_time", coordinator)
     monkeypatch.setattr("paxos_ray.island.status.status_from_report", lambda _, survey: survey)
-    link = SimpleNamespace(query=lambda _, *arguments: coordinator.survey.remote(*arguments))
+    link = SimpleNamespace(query=lambda call: coordinator.survey.remote(*call.arguments))
     client = SimpleNamespace(island="rome", link=link, check=lambda: None)
     return Island("rome", client)  # type: ignore[arg-type]
 

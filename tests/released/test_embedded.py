@@ -12,9 +12,9 @@ import pytest
 
 import paxos_ray
 from paxos_ray.embedding.restoring import FORMAT
-from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.remote_clients.stored_folder import StoredFolder
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY
 from tests.released.state_files import NAME
 from tests.support.soon import SOON_S

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.remote_clients.stored_folder import StoredFolder
 from tests.released.embedded_runs import PAYMENTS, RUN_ID, SIGNALED
 from tests.support.forked_program import run_program
 from tests.support.soon import SOON_S

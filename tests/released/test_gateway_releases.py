@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from tests.embedding.clients.orders import Order
-from tests.embedding.clients.shop import Shop
 from tests.released.installed import SERVED, unpacked, version_of
+from tests.remote_clients.orders import Order
+from tests.remote_clients.shop import Shop
 from tests.support.gateways import SECRET, Gateway, Gateways
 from tests.support.logged_errors import python_path
 from tests.support.soon import SOON_S
@@ -29,7 +29,7 @@ WORKER = """
 """
 
 CLIENT = """
-    from tests.embedding.clients.orders import Item, OutOfStock
+    from tests.remote_clients.orders import Item, OutOfStock
 
     def raised(call, *args, **kwargs):
         try:

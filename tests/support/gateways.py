@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import paxos_ray
 from paxos_ray.client.outages import outages
-from paxos_ray.embedding.clients import folder_client
+from paxos_ray.remote_clients import routing_client
 from tests.embedding.owners import Programs
 from tests.support.soon import until
 
@@ -28,7 +28,7 @@ def make_certificate(path: Path, names: str = "DNS:localhost,IP:127.0.0.1") -> P
 
 def disconnect(part: str) -> None:
     """Close the clients whose folder or URL contains `part`, which would keep reconnecting."""
-    proxies = [proxy for key, proxy in folder_client._proxies.items() if part in key.directory]
+    proxies = [proxy for key, proxy in routing_client._proxies.items() if part in key.location]
     for proxy in proxies:
         proxy.fail(paxos_ray.IslandShutDown("the test is over"))
     links = [proxy.client.link for proxy in proxies]

@@ -70,7 +70,7 @@ QUICK_SUITE = {
         "durable/workflows/test_workflows.py",
     ],
     "embedded islands and test islands": [
-        "embedding/clients/test_handles.py",
+        "remote_clients/test_handles.py",
         "embedding/test_embed.py",
         "embedding/test_ownership.py",
         "embedding/test_succession.py",

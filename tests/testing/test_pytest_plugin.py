@@ -60,7 +60,7 @@ def test_pytest_does_not_rewrite_the_installed_package(run: str, tmp_path: Path)
 
 
 def test_attach_finds_the_fixture_unless_ray_is_connected(paxos_island, monkeypatch) -> None:
-    module = "paxos_ray.embedding.attach"
+    module = "paxos_ray.remote_clients.attach"
     monkeypatch.setattr(f"{module}.attach_on_ray", mock.Mock(return_value="on Ray"))
     monkeypatch.setattr(f"{module}.is_ray_connected", lambda: False)
     assert paxos_ray.attach("any name") is paxos_island

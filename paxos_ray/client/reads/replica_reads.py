@@ -41,6 +41,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines import Operation, Reply, decode_replies
 from paxos_ray.machines.replica.long_queries import may_be_long
 from paxos_ray.retry import Backoff, spawn
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import NoQuorum, RayNotInitialised
 from paxos_ray.wire.fields import from_fields
@@ -233,7 +234,7 @@ class ReplicaReads:
         replica.last_call = replica.busy[queue.name] = call.number
         queries = seal([read.query for read in call.reads])
         request = seal((since, CATCH_UP_S, self._replicas.number, queries))
-        self._access.citizens.ask(replica.id, "look", (request,), partial(self._on_answer, call))
+        self._access.citizens.ask(replica.id, calls.look(request), partial(self._on_answer, call))
 
     def _ask_leader(self, queue: ReadQueue, batch: ReadBatch) -> None:
         reads = batch.reads

@@ -18,7 +18,7 @@ import asyncio
 import random
 import uuid
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from paxos_ray import real_time
 from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
@@ -31,6 +31,8 @@ from paxos_ray.core.patience import Patience
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, AVAILABLE, GONE, FoundEvents
 from paxos_ray.retry import Backoff, spawn
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import EventsGone, NotAdmitted, shut_down_error
 from paxos_ray.wire.fields import from_fields
@@ -86,6 +88,9 @@ class WatchPoll:
         return all(
             buffer in self.buffers and (self.short or not buffer.behind) for buffer in buffers
         )
+
+
+R = TypeVar("R")
 
 
 class EventReader:
@@ -204,10 +209,12 @@ class EventReader:
         )
         if poll.short:
             wait_s = _SHORT_POLL_S
-        arguments = self._id, seal([tuple(group.request()) for group in poll.groups]), wait_s
+        call = calls.watch(
+            self._id, seal([tuple(group.request()) for group in poll.groups]), wait_s
+        )
         began, limit_s = real_time.monotonic(), wait_s + _ANSWER_TIMEOUT_S * self._patience.stretch
         try:
-            result = await self._directory.result_of(id, "watch", *arguments, limit_s=limit_s)
+            result = await self._directory.result_of(id, call, limit_s=limit_s)
             now = real_time.monotonic()
             self._patience.succeeded(now - began - wait_s, now)
         except Exception as error:
@@ -273,25 +280,25 @@ class EventReader:
 
     async def _check_progress(self, id: str, upto: Position) -> None:
         """Check whether a citizen with no recent events or entries is cut off from the leader."""
-        holders = await self._ask_coordinator("holders", upto, id, 0.0)
+        holders = await self._ask_coordinator(calls.holders(upto, id, 0.0))
         if holders and id not in holders:
             self._avoid(id)
 
-    async def _ask_coordinator(self, method: str, *arguments: Any) -> Any:
+    async def _ask_coordinator(self, call: Call[R]) -> R | None:
         """Call the coordinator, or else an acting deputy. Returns None if neither responds.
 
         Raises `NotAdmitted`, or `IslandShutDown` if the coordinator has exited without a successor.
         """
         link, limit_s = self._client.link, _ANSWER_TIMEOUT_S * self._patience.stretch
         try:
-            return await result_of(link.coordinator, method, *arguments, limit_s=limit_s)
+            return await result_of(link.coordinator, call, limit_s=limit_s)
         except ProcessEnded:
             if not await in_thread(self._client.follow):
                 raise shut_down_error(link.island) from None
         except Exception as error:
             if isinstance(error, NotAdmitted):
                 raise
-        return await link.ask_deputy(method, *arguments, limit_s=_ANSWER_TIMEOUT_S)
+        return await link.ask_deputy(call, limit_s=_ANSWER_TIMEOUT_S)
 
     def _locate(
         self, buffers: list[EventBuffer], then: Callable[[EventBuffer, Position], None]
@@ -342,7 +349,7 @@ class EventReader:
     async def _find(self) -> None:
         """Look up the current citizens and continue any searches for trimmed events."""
         try:
-            progress = await self._ask_coordinator("progress")
+            progress = await self._ask_coordinator(calls.progress())
             government = None if progress is None else progress.government
             if government is not None:
                 majority, self._government = government.majority, government.position.government

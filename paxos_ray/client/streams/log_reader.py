@@ -20,6 +20,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.machines.replica.event_buffer import ABSENT, GONE
 from paxos_ray.procession import EMPTY, Absent
 from paxos_ray.retry import Backoff
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import (
     EntryGone,
@@ -106,14 +107,15 @@ class LogReader:
         A position beyond the end fails the cursor. Raises `IslandShutDown` or `RayNotInitialised`.
         """
         answer: ClientAnswer | None = None
-        call = result_of(self._link.coordinator, "read", seal([]), limit_s=LONG_POLL_S)
+        read = calls.read(seal([]))
+        call = result_of(self._link.coordinator, read, limit_s=LONG_POLL_S)
         while answer is None:
             try:
                 answer = unseal(await call)
             except Exception as error:  # noqa: BLE001 - `_raise_or_back_off` decides
                 await self._raise_or_back_off(error)
                 # The coordinator may be lost. A query reaches its deputy, but needs a thread.
-                call = in_thread(lambda: self._link.query("read", seal([])).wait(5 * LONG_POLL_S))
+                call = in_thread(lambda: self._link.query(read).wait(5 * LONG_POLL_S))
         self.cursor.begin(answer.position)
         self.cursor.check(answer.position)
 
@@ -129,11 +131,11 @@ class LogReader:
         assert since is not None, "call begin first"
         if cursor.citizen is None:
             await self._choose_citizen(wait_s)
-        id, arguments = cursor.citizen, (since, MAX_ENTRIES, MAX_BYTES)
+        id, call = cursor.citizen, calls.extract(since, MAX_ENTRIES, MAX_BYTES)
         if id is None:
             return ()
         try:
-            sealed = await self._citizens.result_of(id, "extract", *arguments, limit_s=LONG_POLL_S)
+            sealed = await self._citizens.result_of(id, call, limit_s=LONG_POLL_S)
             extract = from_fields(LogExtract, unseal(sealed))
         except (CallFailed, TimeoutError, ValueError, RayNotInitialised):
             self._link.check()
@@ -178,16 +180,17 @@ class LogReader:
 
     async def _await_holders(self, wait_s: float) -> tuple[str, ...]:
         """Return the citizens with new entries, or all citizens if no relay can tell."""
-        link = self._link
-        query = ("holders", self.cursor.reached, self.cursor.citizen, wait_s)
+        link, since = self._link, self.cursor.reached
+        assert since is not None
+        query = calls.holders(since, self.cursor.citizen, wait_s)
         limit_s = wait_s + LONG_POLL_S
         holders: tuple[str, ...] | None = None
         if self._asks_deputy:
-            holders = await link.ask_deputy(*query, limit_s=limit_s)
+            holders = await link.ask_deputy(query, limit_s=limit_s)
             self._asks_deputy = holders is not None
         if holders is None:
             try:
-                holders = await result_of(link.coordinator, *query, limit_s=limit_s)
+                holders = await result_of(link.coordinator, query, limit_s=limit_s)
             except Exception as error:  # noqa: BLE001 - `_raise_or_back_off` decides
                 await self._raise_or_back_off(error)
                 self._asks_deputy = True

@@ -56,6 +56,7 @@ from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.machines.pickling.other_pythons import other_pythons
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.wire import calls
 from paxos_ray.wire.errors import NoQuorum, PaxosError
 
 CHECK_INTERVAL_S = 0.05
@@ -145,7 +146,7 @@ class ActorCaller:
         if self.about or self._source_fields or self._client.is_in_host or current_context.get():
             return
         query = query_of(self._name, Store.deployment, ["source", "fingerprint"])
-        if self._client.is_folder_client:  # the worker is routinely down, so do not guess
+        if self._client.is_remote:  # the worker is routinely down, so do not guess
             if isinstance(waiter, Blocking):
                 self._source_fields = read_from_worker(self._client, query, limit_s)
             else:
@@ -287,7 +288,7 @@ class ActorCaller:
                 self._wake.from_loop()
 
         body = pickle.dumps(request.plain(), 5)
-        self._client.link.hosts.ask(host, "exchange", (body,), answered)
+        self._client.link.hosts.ask(host, calls.exchange.name, (body,), answered)
 
     def _deliver(self, response: Response[Any], reply: bytes) -> None:
         if reply == NO_RESULT:

@@ -60,7 +60,7 @@ def about_query(name: str) -> Query[About]:
 def read_about(client: Client, name: str) -> About:
     """Read the description from the island, blocking until it arrives."""
     with outside_workflow():  # the result does not affect anything that a replay compares
-        if client.is_folder_client:
+        if client.is_remote:
             return read_from_worker(client, about_query(name))
         return call_store(client, about_query(name), TIMEOUT_S)
 

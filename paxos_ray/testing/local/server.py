@@ -35,6 +35,7 @@ from paxos_ray.serving.log_tail import LogTail
 from paxos_ray.serving.queries import ReplicaQueries
 from paxos_ray.testing.local.large_values import LocalValueStores
 from paxos_ray.testing.local_log import LocalLog
+from paxos_ray.wire import calls
 from paxos_ray.wire.codec import reply_version, seal, unseal
 from paxos_ray.wire.errors import IslandShutDown, NoQuorum
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
@@ -50,6 +51,8 @@ class LocalServer(IslandServer):
     """Implements the coordinator and citizen methods that clients call. Thread-safe."""
 
     has_real_time = False
+
+    immediate_methods = frozenset({calls.extract, calls.progress, calls.request})
 
     def __init__(self, session_ms: int, limits: Limits) -> None:
         super().__init__(CITIZEN)

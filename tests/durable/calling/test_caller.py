@@ -42,7 +42,7 @@ def client():
     return Mock(
         closed_by=None,
         is_in_host=False,
-        is_folder_client=False,
+        is_remote=False,
         session="first",
         flow_control=FlowControl(100),
     )

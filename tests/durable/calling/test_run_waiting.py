@@ -47,7 +47,7 @@ class Island:
     """`answers` has the next ones by method; the last of each stays. A watch takes `events`."""
 
     def __init__(self, monkeypatch):
-        self.client = Mock(level=LEVEL, is_folder_client=False)
+        self.client = Mock(level=LEVEL, is_remote=False)
         self.client.core = self.client
         self.answers = {"deployment": [{"id": "first"}], "run": [record(WAITING)]}
         self.asked = []

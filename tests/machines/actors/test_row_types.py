@@ -1,4 +1,4 @@
-"""Mypy rejects mixed-up rows where hosts and programs meet the actor store."""
+"""Mypy rejects mixed-up rows where hosts and programs meet the actor store, and mixed-up calls."""
 
 from __future__ import annotations
 
@@ -56,6 +56,30 @@ MISTAKES = {
         right="survey(deadline, digests, limit_s,",
         wrong="survey(deadline, limit_s, digests,",
         error=r'to "survey" .* "float"; expected "bool"',
+    ),
+    "swapped arguments of a call": Mistake(
+        "paxos_ray/island/control.py",
+        right="calls.survey(digests, limit_s)",
+        wrong="calls.survey(limit_s, digests)",
+        error=r'"float"; expected "bool"',
+    ),
+    "a misspelled method": Mistake(
+        "paxos_ray/gateway/ray_upstream.py",
+        right="calls.progress()",
+        wrong="calls.progres()",
+        error=r'has no attribute "progres"',
+    ),
+    "a call routed to another method": Mistake(
+        "paxos_ray/coordinator/acting.py",
+        right="calls.holders.route(relay.holders)",
+        wrong="calls.holders.route(relay.read)",
+        error=r'to "route" of "Method" has incompatible type',
+    ),
+    "a swapped call and target": Mistake(
+        "paxos_ray/gateway/ray_channel.py",
+        right="hosts.ask(target, *call, done)",
+        wrong="hosts.ask(*call, target, done)",
+        error=r'to "ask" of "Hosts" has incompatible type',
     ),
 }
 

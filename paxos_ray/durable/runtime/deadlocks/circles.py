@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
@@ -21,7 +21,9 @@ from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
 from paxos_ray.machines.errors import CircularCall
-from paxos_ray.wire.requests import REQUEST, ReportWaits, Request
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call
+from paxos_ray.wire.requests import ReportWaits, Request
 
 A = TypeVar("A")
 
@@ -86,7 +88,7 @@ class HostFinder:
         self._client = client
         self._routes: dict[str, list[str]] = {}
 
-    async def ask(self, actor: ActorName, method: str, *arguments: Any) -> Any:
+    async def ask(self, actor: ActorName, call: Call[A]) -> A:
         """Call a method of the actor's host."""
         group, key = actor
         if group not in self._routes:
@@ -94,13 +96,13 @@ class HostFinder:
                 self._client, query_of(group, Store.routes)
             )
         host = self._routes[group][slot_of(key)]
-        answer: asyncio.Future[Any] = asyncio.Future()
-        self._client.link.hosts.ask(host, method, arguments, partial(set_outcome, answer))
+        answer: asyncio.Future[A] = asyncio.Future()
+        self._client.link.hosts.ask(host, *call, partial(set_outcome, answer))
         return await answer
 
     async def request(self, actor: ActorName, request: Request[A]) -> A:
         """Send a request to the actor's host and return the response."""
-        answer: A = await self.ask(actor, REQUEST, *request.plain())
+        answer: A = await self.ask(actor, calls.request(*request.plain()))
         return answer
 
 

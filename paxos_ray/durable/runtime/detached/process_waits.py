@@ -20,6 +20,7 @@ from paxos_ray.durable.runtime.detached.attempt_watch import name_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.schema.rows import plain
 from paxos_ray.retry import Deadline
+from paxos_ray.wire import calls
 
 INTERVAL_S: Final = 0.5
 """The delay between reports, unless the host wants the next one immediately."""
@@ -99,7 +100,7 @@ async def report_waits(client: Client, group: str, attempt: Attempt) -> None:
         targets = targets_of(attempt)
         if targets or reported:
             with suppress(Exception):  # the host is unavailable
-                is_wanted = await hosts.ask(actor, "note_waits", tuple(name), plain(targets))
+                is_wanted = await hosts.ask(actor, calls.note_waits(tuple(name), plain(targets)))
                 reported = targets
             if not is_wanted:
                 hosts = HostFinder(client)  # the slot may move

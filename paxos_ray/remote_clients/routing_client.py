@@ -2,7 +2,7 @@
 
 Applications often create these handles at import time: before the worker starts, before a web
 server forks, and before a test creates its island. A handle therefore contains no connection. Its
-`FolderClient` picks the real client each time it is used."""
+`RoutingClient` picks the real client each time it is used."""
 
 from __future__ import annotations
 
@@ -18,12 +18,13 @@ from typing_extensions import override
 from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId, home, home_client
-from paxos_ray.embedding.clients.client_proxy import ClientProxy, Target, outage_timeouts_s
-from paxos_ray.embedding.clients.worker_proxy import WorkerProxy
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
 from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.released_names import keep_names
+from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target, outage_timeouts_s
+from paxos_ray.remote_clients.folder_proxy import FolderProxy
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.paths import is_same
 from paxos_ray.wire.addresses import is_gateway
@@ -33,13 +34,13 @@ from paxos_ray.wire.signing import Credentials
 EXIT_TIMEOUT_S = 5.0
 """How long an exiting program waits for its pending calls."""
 
-_clients: dict[Target, FolderClient] = {}
-_proxies: dict[Target, ClientProxy] = {}
-_inherited: list[ClientProxy] = []  # keeps their finalizers from running in a forked child
+_clients: dict[Target, RoutingClient] = {}
+_proxies: dict[Target, AttachedProxy] = {}
+_inherited: list[AttachedProxy] = []  # keeps their finalizers from running in a forked child
 _lock = threading.RLock()
 
 
-class FolderClient(IslandClient):
+class RoutingClient(IslandClient):
     """Delegates to the right `Client` for a folder or a gateway.
 
     That is the client of a test island, of the island embedded in this process, or of the
@@ -49,7 +50,7 @@ class FolderClient(IslandClient):
     def __init__(self, target: Target) -> None:
         self.island = target.name
         self.target = target
-        self._proxy: ClientProxy | None = None
+        self._proxy: AttachedProxy | None = None
         self._test_client: Client | None = None
         self._embedded: tuple[object, Client | None] = None, None
 
@@ -59,7 +60,7 @@ class FolderClient(IslandClient):
         with suppress(NotAdmitted):  # the first call raises it
             if (local := self._local_client()) is not None:
                 return local.island_id
-        return IslandId(self.island, self.target.directory)
+        return IslandId(self.island, self.target.location)
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):  # introspection must not connect
@@ -110,7 +111,7 @@ class FolderClient(IslandClient):
             self._embedded = registration, client
         return None if client is None or client.closed else client
 
-    def _connect(self) -> ClientProxy:
+    def _connect(self) -> AttachedProxy:
         refuse_nested_call(self.island)
         reject_gevent("attach")  # gunicorn patches its workers after --preload
         with _lock:
@@ -123,25 +124,29 @@ class FolderClient(IslandClient):
         return proxy
 
 
-def folder_client(
-    name: str, directory: str, credentials: Credentials, timeout_s: float | None = None
-) -> Client:
-    """Return this process's client for a folder or gateway. Pickles call this by name."""
-    target = Target(name, directory, credentials)
+def client_for(target: Target, timeout_s: float | None = None) -> Client:
+    """Return this process's client for a folder or a gateway."""
     if timeout_s is not None:
         outage_timeouts_s[target] = timeout_s
     known = _clients.get(target)
     if known is None or not known.is_reusable():
         with _lock:
             if _clients.get(target) is known:
-                _clients[target] = FolderClient(target)
+                _clients[target] = RoutingClient(target)
     return cast("Client", _clients[target])
 
 
-def _new_proxy(target: Target) -> ClientProxy:
-    if not is_gateway(target.directory):
-        return WorkerProxy(target, folder_client)
-    from paxos_ray.embedding.clients.gateway_proxy import GatewayProxy
+def folder_client(
+    name: str, location: str, credentials: Credentials, timeout_s: float | None = None
+) -> Client:
+    """Return the client of an unpickled handle, also for a gateway. Pickles call this by name."""
+    return client_for(Target(name, location, credentials), timeout_s)
+
+
+def _new_proxy(target: Target) -> AttachedProxy:
+    if not is_gateway(target.location):
+        return FolderProxy(target, folder_client)
+    from paxos_ray.remote_clients.gateway_proxy import GatewayProxy
 
     return GatewayProxy(target, folder_client)
 
@@ -151,7 +156,7 @@ def _find_embedded(target: Target) -> Client | None:
     from paxos_ray.embedding.running import live_islands  # imports most of the citizen code
 
     for running in live_islands.copy():
-        if running.has_started and is_same(str(running.ownership.directory), target.directory):
+        if running.has_started and is_same(str(running.ownership.directory), target.location):
             proof = target.credentials.sign("attach", b"")
             running.server.credentials.introductory.verify("attach", proof)
             return running.client
@@ -192,3 +197,6 @@ program_end.hooks.append(_flush_all)
 atexit.register(_end_sessions)  # runs after the next one, so daemon threads do not notice
 atexit.register(program_end.begin)  # runs before the event loop's exit handler
 os.register_at_fork(after_in_child=_leave_to_parent)
+
+keep_names(__name__)
+RoutingClient.__name__ = "FolderClient"  # the digest of a step's argument contains this name

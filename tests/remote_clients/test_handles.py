@@ -10,7 +10,7 @@ from fastapi import FastAPI
 import paxos_ray
 import paxos_ray.testing
 from paxos_ray.http import router
-from tests.embedding.clients.orders import Item, Order, OutOfStock
+from tests.remote_clients.orders import Item, Order, OutOfStock
 from tests.support.soon import SOON_S
 
 

@@ -1,4 +1,4 @@
-"""The connection to an embedded island's owner, used by commands and clients."""
+"""The connection to an embedded island's owner or to a gateway, used by commands and clients."""
 
 from __future__ import annotations
 
@@ -12,21 +12,19 @@ from typing import Any, NamedTuple
 
 from typing_extensions import override
 
-from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ConnectionLost, ProcessLost, RemoteCall, ValueStores
 from paxos_ray.client.outages import Outage, outages
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts
 from paxos_ray.embedding.command_calls import CALL, Request, Stage
-from paxos_ray.embedding.group_stages import GroupStages
 from paxos_ray.embedding.large_values import CitizenValueStores
-from paxos_ray.embedding.owner_finder import RETRY_DELAY_S
 from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.lines.line import Line
-from paxos_ray.local.hosts import LocalHosts
-from paxos_ray.local.processes import LocalProcesses
-from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
+from paxos_ray.local.hosts import HostsWithoutRay
+from paxos_ray.local.server import Done, IslandEndpoint, LocalCall, settle
+from paxos_ray.remote_clients.group_stages import GroupStages
 from paxos_ray.retry import Deadline
+from paxos_ray.wire import calls
 from paxos_ray.wire.signing import Credentials
 
 QUEUE_TIMEOUT_S = 10.0
@@ -42,8 +40,8 @@ class _Queued(NamedTuple):
     deadline: Deadline
 
 
-class OwnerProxy(IslandServer):
-    """Forwards calls to an island's owner and queues them while disconnected.
+class IslandProxy(IslandEndpoint):
+    """Forwards calls to an island's owner or a gateway, and queues them while disconnected.
 
     Subclasses decide how to connect.
     """
@@ -52,7 +50,6 @@ class OwnerProxy(IslandServer):
 
     def __init__(self, name: str, credentials: Credentials) -> None:
         super().__init__("")
-        self.hold.release()  # no hosts run here
         self.name = name
         self.credentials = credentials
         self.value_stores: ValueStores = CitizenValueStores(self)
@@ -64,13 +61,8 @@ class OwnerProxy(IslandServer):
         self._used_groups: set[str] = set()
         self._stages = GroupStages(self._note_stage, self._pauses_older_owners)
         self._error: Exception | None = None
-        self._hosts = _OwnersHosts(self)
+        self._hosts = _RemoteHosts(self)
         lazy_hosts[self._hosts] = self._note_use
-
-    @property
-    @override
-    def now_ms(self) -> int:
-        return time.time_ns() // 1_000_000
 
     @override
     def end(self, island: str) -> Exception | None:
@@ -139,7 +131,7 @@ class OwnerProxy(IslandServer):
             while self._error is None:
                 self._line = line or await self._reconnect()
                 sessions = tuple(client.session.name for client in self.clients if client.session)
-                self.ask("adopt", sessions, _ignore)
+                self.ask(*calls.adopt(*sessions), _ignore)
                 for group in self._used_groups.copy():
                     self._request_hosts(group)
                 self._send_queued()
@@ -155,7 +147,7 @@ class OwnerProxy(IslandServer):
             self.fail(error)
 
     def _request_hosts(self, group: str) -> None:
-        self.ask("start_hosts", (group,), _ignore)
+        self.ask(*calls.start_hosts(group), _ignore)
 
     def _note_stage(self, group: str, stage: Stage) -> None:
         """Let timeouts explain that the owner has not started a group."""
@@ -203,20 +195,17 @@ def _ignore(result: Any, error: Exception | None) -> None:
     pass
 
 
-class _OwnersHosts(LocalHosts):
-    """The hosts in the owner's process. This process starts none."""
+class _RemoteHosts(HostsWithoutRay):
+    """The `Hosts` at the other end of the connection. This process starts none."""
 
-    def __init__(self, proxy: OwnerProxy) -> None:
-        def client() -> Client:
-            return proxy.clients[0]
-
-        super().__init__(proxy, client, LocalProcesses("", client, RETRY_DELAY_S))
+    def __init__(self, proxy: IslandProxy) -> None:
         self._proxy = proxy
 
-    @override
     def ask(self, host: str, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         self._proxy.send(Request(method, arguments, host), done)
 
-    @override
     def supervise(self) -> None:
-        shared_loop().call_soon_threadsafe(self._proxy.ask, "supervise", (), _ignore)
+        shared_loop().call_soon_threadsafe(self._proxy.ask, *calls.supervise(), _ignore)
+
+    def now_ms(self) -> int:
+        return time.time_ns() // 1_000_000

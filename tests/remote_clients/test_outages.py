@@ -13,11 +13,11 @@ import pytest
 import paxos_ray
 from paxos_ray.client.outages import outages
 from paxos_ray.durable.workflows.client import asking
-from paxos_ray.embedding import command_server, owner_proxy
-from paxos_ray.embedding.clients import client_proxy
-from paxos_ray.embedding.clients.folder_client import folder_client
-from paxos_ray.embedding.stored_folder import StoredFolder
-from tests.embedding.clients.orders import Item
+from paxos_ray.embedding import command_server
+from paxos_ray.remote_clients import attached_proxy, island_proxy
+from paxos_ray.remote_clients.routing_client import folder_client
+from paxos_ray.remote_clients.stored_folder import StoredFolder
+from tests.remote_clients.orders import Item
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -76,7 +76,7 @@ def test_a_request_gets_its_reply_from_the_next_worker(shop, how):
 
 def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
     monkeypatch.setattr(asking, "ANSWER_S", 0.1)
-    monkeypatch.setattr(client_proxy, "WARN_AFTER_S", 0.0)
+    monkeypatch.setattr(attached_proxy, "WARN_AFTER_S", 0.0)
     island = shop.attach()
     orders = island.actors("orders")
     pending = orders["ann"].add.remote()
@@ -101,7 +101,7 @@ def test_timeouts_say_that_no_worker_is_running(shop, monkeypatch, caplog):
 
 
 def test_the_attach_timeout_applies_to_calls_without_their_own(shop, monkeypatch):
-    monkeypatch.setattr(owner_proxy, "QUEUE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(island_proxy, "QUEUE_TIMEOUT_S", 0.1)
     order = shop.attach(timeout_s=0.1).actors("orders")["ann"]
     run = shop.attach().actors("orders").run("ann", "a")
     start = partial(order.place.options(run_id="a").start, 1)
@@ -124,7 +124,7 @@ def test_a_mistyped_name_or_folder_gets_a_hint(shop, embed):
 
 @STOPS
 def test_calls_locks_and_watches_survive_restarts(shop, how, monkeypatch):
-    monkeypatch.setattr(owner_proxy, "QUEUE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(island_proxy, "QUEUE_TIMEOUT_S", 0.1)
     shop.start_worker()
     island = shop.attach()
     orders, prices = island.actors("orders"), island.map("prices")
@@ -164,7 +164,7 @@ def test_many_sessions_survive_a_command_between_two_workers(shop, monkeypatch):
     monkeypatch.setattr(command_server, "_RETURN_TIMEOUT_S", 0.0)
     shop.start_worker()
     target = shop.attach()._client.target
-    spellings = [target._replace(directory=target.directory + "/" * n) for n in range(60)]
+    spellings = [target._replace(location=target.location + "/" * n) for n in range(60)]
     clients = [paxos_ray.Island("shop", folder_client(*spelling)) for spelling in spellings]
     for client in clients:
         client.counter("sold").increment()

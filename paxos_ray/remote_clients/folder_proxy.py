@@ -10,25 +10,25 @@ from pathlib import Path
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
-from paxos_ray.embedding.clients.client_proxy import POLL_INTERVAL_S, ClientProxy, Target
 from paxos_ray.embedding.command_calls import ATTACH, GROUP_STAGE, ClientWelcome
 from paxos_ray.embedding.owner_finder import RESPONSE_TIMEOUT_S, OwnerFinder, introduce
 from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.owner_socket import Address
-from paxos_ray.embedding.stored_folder import StoredFolder
 from paxos_ray.lines.line import Line
+from paxos_ray.remote_clients.attached_proxy import POLL_INTERVAL_S, AttachedProxy, Target
+from paxos_ray.remote_clients.stored_folder import StoredFolder
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.version import __version__
 
 
-class WorkerProxy(ClientProxy):
+class FolderProxy(AttachedProxy):
     """Connects to each worker that owns the island's directory."""
 
     _pauses_older_owners = True
 
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
-        self.directory = Path(target.directory)
+        self.directory = Path(target.location)
         self._finder = OwnerFinder(self.directory)
         self._tried_token = ""  # identifies the owner that was tried last
         self._tried_address: Address | None = None

@@ -1,4 +1,4 @@
-"""The part of a client's connection that is the same for a worker and a gateway."""
+"""The part of a client's connection that is the same for a folder and a gateway."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from paxos_ray.durable.calling.descriptions import about_query, note_about
 from paxos_ray.durable.calling.port import ClientPort
 from paxos_ray.durable.calling.run_waiting import wake_run_waits
 from paxos_ray.embedding import owner_socket
-from paxos_ray.embedding.clients.worker_client import WorkerClient
 from paxos_ray.embedding.command_calls import ClientWelcome, Stage
-from paxos_ray.embedding.owner_proxy import OwnerProxy
 from paxos_ray.embedding.owner_record import Owner
 from paxos_ray.embedding.ray_use import LinkWithRay, register_connection
 from paxos_ray.lines.line import Line
 from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.pickling.user_modules import worker_scripts
+from paxos_ray.remote_clients.island_proxy import IslandProxy
+from paxos_ray.remote_clients.remote_client import RemoteClient
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked
 from paxos_ray.wire.signing import Credentials
@@ -46,11 +46,11 @@ POLL_INTERVAL_S = 0.004
 class Target(NamedTuple):
     """The validated arguments of `attach`.
 
-    `directory` is the island's own directory, with symlinks resolved, or a gateway's URL.
+    `location` is the island's own directory, with symlinks resolved, or a gateway's URL.
     """
 
     name: str
-    directory: str
+    location: str
     credentials: Credentials
 
 
@@ -69,14 +69,14 @@ class ClientLink(LinkWithRay):
         return self.unpickle, tuple(self.target)
 
 
-class ClientProxy(OwnerProxy):
+class AttachedProxy(IslandProxy):
     """Connects in the background and reconnects whenever the connection is lost.
 
     Pickled handles are loaded by calling `unpickle` with the fields of `target`.
     """
 
     _link_class = ClientLink
-    _client_class = WorkerClient
+    _client_class = RemoteClient
 
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
         super().__init__(target.name, target.credentials)
@@ -87,7 +87,7 @@ class ClientProxy(OwnerProxy):
         link = self._link_class(self.name, self, self._hosts)
         link.unpickle = unpickle
         link.target = target
-        self.client = self._client_class(link, target.directory, self._stages.add)
+        self.client = self._client_class(link, target.location, self._stages.add)
         self.client.replica_reads.is_awaiting_worker = self._is_awaiting_worker
         # Every worker that accepts clients is at this level or above.
         self.client.level = OLDEST_SERVED

@@ -86,13 +86,13 @@ def attach(
     if address is not None:
         address = checked_address(address, storage)
         if is_gateway(address):
-            from paxos_ray.embedding.clients.island import attach_to_gateway
+            from paxos_ray.remote_clients.island import attach_to_gateway
 
             return attach_to_gateway(name, address, credentials, limit_s)
         if is_folder(address):
             storage = address
     if storage is not None:
-        from paxos_ray.embedding.clients.island import attach_to_folder
+        from paxos_ray.remote_clients.island import attach_to_folder
 
         return attach_to_folder(name, storage, credentials, limit_s)
     if (embedded := embedded_islands.get(name)) is not None:

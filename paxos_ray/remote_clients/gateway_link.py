@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from concurrent.futures import Future
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from typing_extensions import override
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
-from paxos_ray.embedding.clients.client_proxy import ClientLink
 from paxos_ray.embedding.command_calls import Request
-from paxos_ray.embedding.gateway_calls import KEEP_PIECE
-from paxos_ray.embedding.owner_proxy import OwnerProxy
-from paxos_ray.local.server import Done, IslandServer, LocalCall, settle
+from paxos_ray.local.server import Done, IslandEndpoint, LocalCall, settle
+from paxos_ray.remote_clients.attached_proxy import ClientLink
+from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.retry import spawn
+from paxos_ray.wire import calls
+from paxos_ray.wire.calls import Call
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
@@ -29,9 +30,11 @@ A frozen voter stalls them. If they filled the connection, the client could not 
 
 _LIST_TIMEOUT_S = 5.0
 
+R = TypeVar("R")
+
 
 class _Citizen(NamedTuple):
-    proxy: OwnerProxy
+    proxy: IslandProxy
     id: str
 
     def ask(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
@@ -43,45 +46,45 @@ class GatewayLink(ClientLink):
 
     @override
     def roster(self) -> ReplicaRoster | None:
-        fields = _list(self._server, "roster", _LIST_TIMEOUT_S)
+        fields = _list(self._server, calls.roster(), _LIST_TIMEOUT_S)
         return None if fields is None else ReplicaRoster(*fields)
 
     @override
     def citizens(self) -> tuple[str, ...]:
-        return _list(self._server, "citizens", _LIST_TIMEOUT_S) or ()
+        return _list(self._server, calls.citizens(), _LIST_TIMEOUT_S) or ()
 
     @override
     def citizen(self, id: str) -> _Citizen:
-        return _Citizen(cast(OwnerProxy, self._server), id)
+        return _Citizen(cast(IslandProxy, self._server), id)
 
 
 class GatewayValueStores(ValueStores):
     """Transfers large values through a gateway. Each piece is uploaded once for all voters."""
 
-    def __init__(self, proxy: OwnerProxy) -> None:
+    def __init__(self, proxy: IslandProxy) -> None:
         self._proxy = proxy
         self._uploads = asyncio.Semaphore(MAX_UPLOADS)
 
     @override
     def voters(self, limit_s: float) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        return _list(self._proxy, "voters", limit_s) or ((), ())
+        return _list(self._proxy, calls.voters(), limit_s) or ((), ())
 
     @override
     def keep(
         self, ids: Sequence[str], content: Content, number: int, piece: bytes
     ) -> dict[str, RemoteCall]:
-        request = Request(KEEP_PIECE, (tuple(ids), content, number, piece))
+        request = Request.of(calls.keep_piece_on(tuple(ids), content, number, piece))
         futures: dict[str, Future[Any]] = {id: Future() for id in ids}
         shared_loop().call_soon_threadsafe(spawn, self._upload(request, futures))
         return {id: LocalCall(future) for id, future in futures.items()}
 
     @override
     def has(self, id: str, content: Content) -> RemoteCall:
-        return self._proxy.start(Request("has_value", (content,), id))
+        return self._proxy.start(Request.of(calls.has_value(content), id))
 
     @override
     def read(self, id: str, content: Content, number: int) -> RemoteCall:
-        return self._proxy.start(Request("read_piece", (content, number), id))
+        return self._proxy.start(Request.of(calls.read_piece(content, number), id))
 
     async def _upload(self, request: Request, futures: dict[str, Future[Any]]) -> None:
         try:
@@ -93,9 +96,9 @@ class GatewayValueStores(ValueStores):
             settle(future, *outcomes[id])
 
 
-def _list(proxy: IslandServer, method: str, limit_s: float) -> Any:
-    """Call one of `LISTS`. Returns None if there is no response."""
+def _list(proxy: IslandEndpoint, call: Call[R], limit_s: float) -> R | None:
+    """Ask the gateway for a list of citizens. Returns None if there is no response."""
     try:
-        return proxy.call(method, ()).wait(limit_s)
+        return cast(R, proxy.call(*call).wait(limit_s))
     except (CallFailed, PaxosError):  # the callers then notice that their client is closed
         return None

@@ -7,9 +7,9 @@ import threading
 from pathlib import Path
 from urllib.parse import unquote
 
-from paxos_ray.embedding.command_client import CommandProxy
 from paxos_ray.island.island import Island
 from paxos_ray.island.names import check_name, directory_of
+from paxos_ray.remote_clients.command_proxy import CommandProxy
 from paxos_ray.storage.directory import LOCK, STORED
 from paxos_ray.storage.file import SUFFIX
 from paxos_ray.storage.owner import OWNER

@@ -19,9 +19,6 @@ from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.forks import delaying_forks
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.response import Response
-from paxos_ray.embedding.clients.client_proxy import ClientProxy, Target
-from paxos_ray.embedding.clients.gateway_link import GatewayLink, GatewayValueStores
-from paxos_ray.embedding.clients.worker_client import WorkerClient
 from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome
 from paxos_ray.embedding.gateway_calls import GatewayWelcome
 from paxos_ray.embedding.owner_finder import introduce
@@ -33,6 +30,9 @@ from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import TooLarge
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.other_pythons import other_pythons
+from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target
+from paxos_ray.remote_clients.gateway_link import GatewayLink, GatewayValueStores
+from paxos_ray.remote_clients.remote_client import RemoteClient
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.addresses import Endpoint, parse_gateway
 from paxos_ray.wire.errors import (
@@ -60,7 +60,7 @@ class _Candidate(NamedTuple):
     ip: str
 
 
-class _GatewayClient(WorkerClient):
+class _GatewayClient(RemoteClient):
     """Rejects a call that is too large for a gateway, since it would block its session forever."""
 
     @override
@@ -77,7 +77,7 @@ class _GatewayClient(WorkerClient):
             super()._route(operation, response, is_query)
 
 
-class GatewayProxy(ClientProxy):
+class GatewayProxy(AttachedProxy):
     """Connects to any gateway at the target's URL that can reach the island.
 
     A rejection fails the calls only if no gateway has accepted this client yet. Later, it counts as
@@ -88,7 +88,7 @@ class GatewayProxy(ClientProxy):
     _client_class = _GatewayClient
 
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
-        self._address = parse_gateway(target.directory)
+        self._address = parse_gateway(target.location)
         self._backoff = Backoff(*RETRY_DELAYS_S)
         self._random = random.Random()  # the program may have seeded the global one
         self._last_used: _Candidate | None = None

@@ -13,11 +13,11 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.embedding.command_calls import ADMIT, Welcome
 from paxos_ray.embedding.owner_finder import OwnerFinder, introduce
-from paxos_ray.embedding.owner_proxy import OwnerProxy
 from paxos_ray.embedding.owner_record import PROTOCOL, Owner
 from paxos_ray.embedding.ownership import Busy
 from paxos_ray.lines.line import Line
 from paxos_ray.local.link import LocalLink
+from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import (
     IslandShutDown,
@@ -39,7 +39,7 @@ _RELOAD_S = 1.0
 _CLOSE_TIMEOUT_S = 2.0
 
 
-class CommandProxy(OwnerProxy):
+class CommandProxy(IslandProxy):
     """Forwards calls to the process that owns the island in `directory`.
 
     If there is no owner, this process opens the island as a `Visitor`. Calls wait while ownership
@@ -58,7 +58,7 @@ class CommandProxy(OwnerProxy):
             self.close()
             raise
         link = LocalLink(name, self, self._hosts)
-        self.clients = [Client(link, directory=str(directory.resolve()))]
+        self.clients = [Client(link, location=str(directory.resolve()))]
         self._loop.call_soon_threadsafe(spawn, self._stay_connected(line))
 
     def close(self) -> None:

@@ -3,7 +3,8 @@ from contextlib import contextmanager
 import pytest
 
 from paxos_ray.local.stand_ins import test_islands
-from tests.embedding.clients.shop import Shop
+from tests.embedding.conftest import embed as embed
+from tests.remote_clients.shop import Shop
 from tests.support.gateways import Gateways, disconnect
 
 

@@ -7,9 +7,9 @@ import pytest
 
 from paxos_ray import NoQuorum
 from paxos_ray.durable.calling import run_waiting
-from paxos_ray.embedding import owner_proxy
 from paxos_ray.island import control
-from tests.embedding.clients.orders import Item
+from paxos_ray.remote_clients import island_proxy
+from tests.remote_clients.orders import Item
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -41,7 +41,7 @@ def test_status_does_not_wait_for_its_attempt_to_time_out(shop, monkeypatch):
         except control.NoAnswer:
             pytest.fail("the request stayed in the queue")
 
-    monkeypatch.setattr(owner_proxy, "QUEUE_TIMEOUT_S", 10 * SOON_S)
+    monkeypatch.setattr(island_proxy, "QUEUE_TIMEOUT_S", 10 * SOON_S)
     monkeypatch.setattr(control, "_result_of", result_of)
     with pytest.raises(NoQuorum, match="no worker"):
         shop.attach(timeout_s=0.1).status()

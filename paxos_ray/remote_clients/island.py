@@ -11,14 +11,16 @@ from paxos_ray.client.home import home
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.client.outages import outages
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.embedding.clients.client_proxy import POLL_INTERVAL_S
-from paxos_ray.embedding.clients.folder_client import folder_client
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.embedding.single_node import SingleNodeIsland
 from paxos_ray.island.names import check_name, directory_of
 from paxos_ray.machines.values.checks import Duration, text
+from paxos_ray.released_names import keep_names
+from paxos_ray.remote_clients.attached_proxy import POLL_INTERVAL_S, Target
+from paxos_ray.remote_clients.routing_client import client_for
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.paths import PathName
+from paxos_ray.wire import calls
 from paxos_ray.wire.addresses import parse_gateway
 from paxos_ray.wire.errors import InvalidArgument, NoQuorum
 from paxos_ray.wire.signing import Credentials, credentials_of
@@ -108,7 +110,8 @@ def attach_to_gateway(
     """Implement `attach` for a gateway's URL. Raises `InvalidArgument`."""
     reject_gevent("attach")
     url = parse_gateway(address).url
-    return GatewayIsland(name, folder_client(check_name(name), url, credentials, timeout_s), url)
+    client = client_for(Target(check_name(name), url, credentials), timeout_s)
+    return GatewayIsland(name, client, url)
 
 
 def await_gateway(name: str, url: str, secret: bytes | None, limit_s: float) -> None:
@@ -117,9 +120,9 @@ def await_gateway(name: str, url: str, secret: bytes | None, limit_s: float) -> 
     Raises `NoQuorum` once `limit_s` seconds have passed and every address has failed. Also raises
     the same errors as a client's first call.
     """
-    link = folder_client(check_name(name), url, credentials_of(name, secret)).link
+    link = client_for(Target(check_name(name), url, credentials_of(name, secret))).link
     deadline = Deadline(limit_s)
-    call = link.query("adopt")  # has no effect
+    call = link.query(calls.adopt())  # has no effect
     while True:
         try:
             call.wait(POLL_INTERVAL_S)
@@ -127,7 +130,7 @@ def await_gateway(name: str, url: str, secret: bytes | None, limit_s: float) -> 
             if deadline.expired and (outage := outages.get((link, None))) is not None:
                 raise NoQuorum(outage.description) from None
             if call.future().done():
-                call = link.query("adopt")
+                call = link.query(calls.adopt())
         else:
             return
 
@@ -138,4 +141,7 @@ def attach_to_folder(
     """Implement `attach` when `storage` is given. Raises `InvalidArgument`."""
     reject_gevent("attach")
     directory = os.path.realpath(str(directory_of(storage, check_name(name), "storage")))
-    return ClientIsland(name, folder_client(name, directory, credentials, timeout_s), storage)
+    return ClientIsland(name, client_for(Target(name, directory, credentials), timeout_s), storage)
+
+
+keep_names(__name__)

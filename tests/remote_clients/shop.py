@@ -11,7 +11,7 @@ from tests.embedding.owners import Programs
 from tests.support.gateways import SECRET
 from tests.support.soon import SOON_S
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 
 
 class Shop(Programs):

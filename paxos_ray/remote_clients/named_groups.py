@@ -8,11 +8,11 @@ from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.island_actors import IslandActors
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected
-from paxos_ray.embedding.attach import attach
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for
 from paxos_ray.machines.classes.decorators import is_query, is_workflow
 from paxos_ray.machines.values.checks import text
+from paxos_ray.remote_clients.attach import attach
 from paxos_ray.storage.paths import PathName, local_path
 from paxos_ray.wire.addresses import checked_address, is_folder, is_gateway, parse_gateway
 from paxos_ray.wire.errors import UnknownIsland

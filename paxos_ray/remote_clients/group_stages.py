@@ -14,6 +14,7 @@ from paxos_ray.client.interfaces import ConnectionLost
 from paxos_ray.embedding.command_calls import CALL, GROUP_STAGE, Request, Stage
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import spawn
+from paxos_ray.wire import calls
 
 SILENCE_S: Final = 2.5
 """How long a starting owner can be silent before its group counts as unchanged."""
@@ -67,7 +68,7 @@ class GroupStages:
             response = asyncio.get_running_loop().create_future()
             done = partial(_set_response, response)
             if is_older:
-                line.call(CALL, pickle.dumps(tuple(Request("await_class", (group,)))), done)
+                line.call(CALL, pickle.dumps(tuple(Request.of(calls.await_class(group)))), done)
             else:
                 line.call(GROUP_STAGE, pickle.dumps(group), done)
             await asyncio.wait([response], timeout=SILENCE_S)

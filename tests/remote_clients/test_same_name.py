@@ -11,7 +11,7 @@ from paxos_ray.client import program_waits
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.runtime.program_stop import stop_of
 from paxos_ray.durable.workflow_contexts.run import RunContext
-from tests.embedding.clients.orders import Order
+from tests.remote_clients.orders import Order
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.folder_only

@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.embedding.clients.shop import ROOT
+from tests.remote_clients.shop import ROOT
 from tests.support.logged_errors import python_path
 from tests.support.soon import SOON_S, until
 
@@ -96,8 +96,8 @@ def test_a_dead_client_keeps_no_lock_even_if_its_child_lives(shop):
 
 def test_an_exit_waits_for_pending_calls_or_warns(served, shop):
     source = """
-        from paxos_ray.embedding.clients import folder_client
-        folder_client.EXIT_TIMEOUT_S = {}
+        from paxos_ray.remote_clients import routing_client
+        routing_client.EXIT_TIMEOUT_S = {}
         for _ in range(100):
             paxos_ray.attach("shop", **PLACE).actors("orders")["cid"].add.remote()
     """
@@ -110,8 +110,8 @@ def test_an_exit_waits_for_pending_calls_or_warns(served, shop):
 def test_a_child_of_multiprocessing_waits_for_pending_calls(served):
     served.finish(f"""
         import multiprocessing
-        from paxos_ray.embedding.clients import folder_client
-        folder_client.EXIT_TIMEOUT_S = {SOON_S}
+        from paxos_ray.remote_clients import routing_client
+        routing_client.EXIT_TIMEOUT_S = {SOON_S}
         order = paxos_ray.attach("shop", **PLACE).actors("orders")["dan"]
         multiprocessing.get_context("fork").Process(target=order.add.remote).start()
     """)
@@ -173,7 +173,7 @@ def test_a_container_that_shares_the_volume_can_connect(shop):
 
 
 def test_the_http_command_can_start_before_its_worker(shop):
-    line = "http shop orders tests.embedding.clients.orders:Order --method add --port 0"
+    line = "http shop orders tests.remote_clients.orders:Order --method add --port 0"
     variables = {**os.environ, "PYTHONPATH": python_path(ROOT)}
     variables["PAXOS_RAY_SECRET"] = shop.place.get("secret", "")
     address = shop.place.get("address", "state")

@@ -30,20 +30,20 @@ class _Postponed(NamedTuple):
     is_query: bool
 
 
-class WorkerClient(Client):
-    """The client of a connection to a worker. Its own methods run in the event loop.
+class RemoteClient(Client):
+    """The client of a connection to a worker or a gateway. Its own methods run in the event loop.
 
     A group's calls wait until it is in `open_groups`. `on_wait` is called with the group's name
     whenever a call has to wait.
     """
 
-    is_folder_client = True
+    is_remote = True
 
-    def __init__(self, link: Link, directory: str, on_wait: Callable[[str], None]) -> None:
+    def __init__(self, link: Link, location: str, on_wait: Callable[[str], None]) -> None:
         self.open_groups: set[str] = set()
         self._postponed: dict[str, list[_Postponed]] = {}  # keyed by group
         self._on_wait = on_wait
-        super().__init__(link, directory=directory)
+        super().__init__(link, location=location)
         self._writes: deque[PendingOperation] = deque()
         self._add_query = self._route_query
 

@@ -1,1 +1,0 @@
-"""Lets other processes call an embedded island's worker."""
