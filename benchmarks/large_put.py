@@ -16,7 +16,7 @@ import paxos_ray
 from benchmarks.actors import compare
 from benchmarks.counters import CITIZENS, local_ray, processor_s
 from benchmarks.report import Report
-from paxos_ray.system import sync_to_disk
+from paxos_ray.system_files import sync_to_disk
 
 VALUE_BYTES = 200_000_000
 

@@ -13,6 +13,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from paxos_ray.fork_safety import module_lock
+
 _ABSENT: Final = object()
 
 
@@ -44,7 +46,8 @@ class _Attribute:
                     setattr(self.owner, self.name, original)
 
 
-_lock = threading.RLock()  # the garbage collector may release a hold at any moment
+# The garbage collector may release a hold at any moment.
+_lock = module_lock(globals(), "_lock", threading.RLock)
 _attributes: dict[tuple[int, str], _Attribute] = {}
 _holds: set[Hold] = set()
 

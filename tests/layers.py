@@ -6,8 +6,9 @@ from __future__ import annotations
 # sessions, real and simulated citizens write the same records, and chaos uses the simulator's
 # checkers. "" is `paxos_ray/__init__.py`: it collects the public names, which the commands use.
 LAYERS = (
-    *("lazy", "real_time", "process_changes"),
-    *("released_names", "procession", "core", "machines", "system", "own_release", "retry", "wire"),
+    *("lazy", "real_time", "fork_safety", "frames", "process_changes"),
+    *("released_names", "procession", "core", "machines", "system", "system_files"),
+    *("system_resources", "own_release", "retry", "wire"),
     *("storage", "client", "handles", "durable", "recording", "simulation", "serving", "local"),
     *("testing", "lines", "transport", "citizen", "hosting", "coordinator", "island", "embedding"),
     *("remote_clients", "gateway", "chaos", "", "agents", "http", "cli"),

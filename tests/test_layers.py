@@ -22,7 +22,7 @@ RANKS = {layer: rank for rank, layer in enumerate(LAYERS)}
 # The commands may import only the public API: the names in these packages, but none of their
 # modules. They may also ask `system` about the machine.
 PUBLIC = {"paxos_ray", "paxos_ray.chaos", "paxos_ray.simulation", "paxos_ray.system"}
-PUBLIC |= {"paxos_ray.http"}
+PUBLIC |= {"paxos_ray.system_resources", "paxos_ray.http"}
 # A command's child process runs the same release.
 PUBLIC |= {"paxos_ray.own_release"}
 # The live page also shows what programs have no use for.
@@ -57,6 +57,9 @@ PUBLIC |= {"paxos_ray.machines.values.reprs"}
 PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 # The extras import the public API. Only the router follows a group by its names.
 FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.remote_clients.named_groups"}
+# Any layer may have a module-level lock.
+PUBLIC |= {"paxos_ray.fork_safety"}
+FOR_EXTRAS |= {"paxos_ray.fork_safety"}
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {

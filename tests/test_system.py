@@ -1,9 +1,10 @@
-"""`paxos_ray.system` on Linux and with Linux hidden, and that no other module depends on Linux."""
+"""The `system` modules on Linux and with Linux hidden, and that no others depend on Linux."""
 
 from __future__ import annotations
 
 import fcntl
 import os
+import pickle
 import re
 import resource
 import socket
@@ -14,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from paxos_ray import system
+from paxos_ray import system, system_files, system_resources
 from paxos_ray.storage.file import CitizenFile, FileOwner
 from paxos_ray.storage.filesystems import filesystem_of
 from tests.support.soon import until
@@ -61,7 +62,7 @@ def test_no_other_module_depends_on_linux() -> None:
         for path in PACKAGE.rglob("*.py")
         if (match := NOT_PORTABLE.search(path.read_text()))
     }
-    assert found.keys() == {"system.py"}, found
+    assert found.keys() == {"system.py", "system_files.py", "system_resources.py"}, found
 
 
 @pytest.mark.parametrize(
@@ -100,7 +101,7 @@ def test_only_numbers_up_to_the_last_open_file_are_closed(monkeypatch: pytest.Mo
     monkeypatch.setattr(os, "closerange", lambda first, end: closed.update(range(first, end)))
     with open(os.devnull) as kept, open(os.devnull) as other:
         last = max(map(int, os.listdir("/dev/fd")))
-        system.close_other_files(kept.fileno())
+        system_files.close_other_files(kept.fileno())
         assert other.fileno() in closed
         assert closed == set(range(3, last + 1)) - {kept.fileno()}
 
@@ -126,7 +127,7 @@ def test_the_limit_on_open_files_is_raised_and_never_lowered(
 
     monkeypatch.setattr(resource, "getrlimit", lambda _: (soft, hard))
     monkeypatch.setattr(resource, "setrlimit", set_limit)
-    system.raise_file_limit()
+    system_files.raise_file_limit()
     assert granted == expected
 
 
@@ -144,7 +145,7 @@ def test_the_cache_of_the_drive_is_flushed_where_that_takes_a_call_of_its_own(
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", control)
     monkeypatch.setattr(os, "fsync", lambda _: calls.append("fsync"))
-    system.sync_to_disk(tmp_path)
+    system_files.sync_to_disk(tmp_path)
     assert calls == ([51] if supported else [51, "fsync"])
 
 
@@ -169,7 +170,7 @@ def test_mounts_in_the_format_of_macos(monkeypatch: pytest.MonkeyPatch) -> None:
         "map auto_home on /System/Volumes/Data/home (autofs, automounted, nobrowse)\n"
         "//me@server/share on /Volumes/Files (old) (smbfs, nodev, nosuid, mounted by me)\n"
     )
-    monkeypatch.setattr(system, "_output", lambda *_: printed)
+    monkeypatch.setattr(system, "command_output", lambda *_: printed)
     assert filesystem_of("/Users/me") == ("apfs", "/dev/disk3s1s1")
     assert filesystem_of("/Volumes/Files (old)/a") == ("smbfs", "//me@server/share")
 
@@ -177,17 +178,17 @@ def test_mounts_in_the_format_of_macos(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("hidden")
 def test_what_only_linux_can_do_is_left_out() -> None:
     system.adopt_orphans()
-    system.use_huge_pages()
+    system_resources.use_huge_pages()
     with socket.socket() as connection:
-        system.keep_alive(connection)
+        system_files.keep_alive(connection)
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-    assert system.usable_cores() == os.cpu_count()
+    assert system_resources.usable_cores() == os.cpu_count()
 
 
 def test_large_buffers_are_reused_without_page_faults() -> None:
     program = """
 import resource
-from paxos_ray.system import reuse_large_buffers
+from paxos_ray.system_resources import reuse_large_buffers
 
 reuse_large_buffers()
 for _ in range(5):
@@ -201,9 +202,9 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 def test_the_peak_of_memory_is_in_bytes_on_both_systems(monkeypatch: pytest.MonkeyPatch) -> None:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     monkeypatch.setattr(resource, "getrusage", lambda _: usage)
-    assert system.peak_memory_bytes() == usage.ru_maxrss * 1024
+    assert system_resources.peak_memory_bytes() == usage.ru_maxrss * 1024
     monkeypatch.setattr(sys, "platform", "darwin")
-    assert system.peak_memory_bytes() == usage.ru_maxrss
+    assert system_resources.peak_memory_bytes() == usage.ru_maxrss
 
 
 @pytest.mark.usefixtures("either")
@@ -222,6 +223,11 @@ def test_a_process_is_known_until_it_exits(child: subprocess.Popen[bytes]) -> No
         assert pid not in system.processes()
 
 
+def test_other_releases_find_the_task_that_checks_a_singleton() -> None:
+    pickled = pickle.dumps(system.process_identity, 0)
+    assert pickled.startswith(b"cpaxos_ray.system\nprocess_identity\n")
+
+
 @pytest.mark.usefixtures("hidden")
 def test_a_process_does_not_count_as_exited_if_ps_fails() -> None:
     with pytest.raises(OSError, match="ps failed"):
@@ -233,13 +239,13 @@ def test_free_memory_is_the_least_of_machine_and_container(
 ) -> None:
     monkeypatch.setattr(system, "PROC", tmp_path)
     monkeypatch.setattr(system, "CGROUPS", tmp_path)
-    assert system.free_memory_bytes() is system.resident_bytes() is None
+    assert system_resources.free_memory_bytes() is system_resources.resident_bytes() is None
     (tmp_path / "meminfo").write_text("MemTotal:  100 kB\nMemAvailable:  15 kB\n")
     (tmp_path / "memory.current").write_text("900\n")
     (tmp_path / "memory.stat").write_text("anon 600\ninactive_file 200\nactive_file 100\n")
     for limit, free in (("max", 10_240), ("1000", 350), ("100000", 10_240)):
         (tmp_path / "memory.max").write_text(f"{limit}\n")
-        assert system.free_memory_bytes() == free
+        assert system_resources.free_memory_bytes() == free
 
 
 MARKED = """
@@ -267,9 +273,9 @@ def test_only_the_orphans_with_a_mark_are_killed() -> None:
 
 
 LEAVING_THREAD = """
-import gc, runpy, sys, threading
+import gc, threading
+from paxos_ray.frames import frames_of
 
-frames_of = runpy.run_path(sys.argv[1])["frames_of"]
 is_deep, may_leave = threading.Event(), threading.Event()
 
 def descend(depth):
@@ -290,5 +296,5 @@ print(names.count("descend"), gc.isenabled())
 
 
 def test_a_garbage_collection_does_not_crash_the_reading_of_a_stack() -> None:
-    command = [sys.executable, "-c", LEAVING_THREAD, system.__file__]
+    command = [sys.executable, "-c", LEAVING_THREAD]
     assert subprocess.check_output(command, text=True, timeout=60).split() == ["201", "True"]

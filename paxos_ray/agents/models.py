@@ -18,8 +18,9 @@ from pydantic_ai.models.wrapper import WrapperModel
 
 import paxos_ray
 from paxos_ray.agents.steps import current
+from paxos_ray.fork_safety import module_lock
 
-_building = threading.Lock()
+_building = module_lock(globals(), "_building", threading.Lock)
 
 
 async def cached_model(name: str) -> Model | None:

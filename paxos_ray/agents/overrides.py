@@ -32,11 +32,12 @@ from pydantic_ai.models import Model
 from pydantic_ai.toolsets import DynamicToolset
 
 from paxos_ray.agents.streams import with_whole_answers
+from paxos_ray.fork_safety import module_lock
 
 OVERRIDE: Final = "paxos_ray override "
 """The name prefix used to register override models."""
 
-_lock = threading.Lock()
+_lock = module_lock(globals(), "_lock", threading.Lock)
 
 
 class OverridableDurability(engine.BaseDurabilityCapability[Any]):

@@ -11,20 +11,21 @@ import asyncio
 import atexit
 import contextlib
 import logging
-import os
 import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 from paxos_ray import real_time
 from paxos_ray.client import forks
+from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.retry import Deadline
 
 T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
-_shared_lock = threading.RLock()  # a finalizer may need the loop at any moment
+# A finalizer may need the loop at any moment.
+_shared_lock = module_lock(globals(), "_shared_lock", threading.RLock)
 _shared: list[asyncio.AbstractEventLoop] = []
 _running: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
 _ending = False  # whether the program is exiting
@@ -143,8 +144,6 @@ def _pause_for_fork() -> None:
 
 def _forget_loops() -> None:
     """Discard the loops in a forked child, where no threads run them."""
-    global _shared_lock
-    _shared_lock = threading.RLock()
     _shared.clear()
     _running.clear()
     forks.forget()
@@ -162,7 +161,5 @@ def _end_loops() -> None:
         thread.join(deadline.left_s())
 
 
-os.register_at_fork(
-    before=_pause_for_fork, after_in_parent=forks.resume, after_in_child=_forget_loops
-)
+on_fork(ForkStep.THREADS, before=_pause_for_fork, in_parent=forks.resume, in_child=_forget_loops)
 atexit.register(_end_loops)

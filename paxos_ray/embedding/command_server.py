@@ -38,6 +38,7 @@ from paxos_ray.embedding.reloaders import is_reloader
 from paxos_ray.embedding.remote_sessions import RemoteSessions
 from paxos_ray.embedding.remote_watch import RemoteWatch
 from paxos_ray.embedding.server import EmbeddedServer
+from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.lines.paced import PacedLine
 from paxos_ray.lines.server import LineServer, Respond
 from paxos_ray.local.server import Done, outcome_of
@@ -402,4 +403,4 @@ def _leave_sockets_to_parent() -> None:
     _listening.clear()
 
 
-os.register_at_fork(after_in_child=_leave_sockets_to_parent)
+on_fork(ForkStep.COMMAND_SOCKETS, in_child=_leave_sockets_to_parent)

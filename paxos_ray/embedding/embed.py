@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-import os
 import threading
 import warnings
 from collections.abc import Sequence
@@ -25,6 +24,7 @@ from paxos_ray.embedding.ownership import DefaultDeadline
 from paxos_ray.embedding.program import stop_with_program
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.slow_start import shown_if_slow
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
@@ -40,7 +40,7 @@ from paxos_ray.storage.backups.encryption import (
 )
 from paxos_ray.storage.locations import source_of
 from paxos_ray.storage.paths import PathName, is_same
-from paxos_ray.system import raise_file_limit
+from paxos_ray.system_files import raise_file_limit
 from paxos_ray.wire.errors import InvalidArgument, NameTaken, StorageError, TimersPending
 from paxos_ray.wire.settings import KEEP_S, SESSION_LEAST_MS, SESSION_MS, Limits, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 _OWNER_TIMEOUT_S = DefaultLimit(5.0)
 
 _islands: dict[str, EmbeddedIsland] = {}
-_lock = threading.RLock()
+_lock = module_lock(globals(), "_lock", threading.RLock)
 
 
 def embed(
@@ -258,15 +258,6 @@ def embed(
     if quota_bytes is not None:
         island.set_quota(quota_bytes)
     return island
-
-
-def _renew_lock() -> None:
-    """Replace the lock in a forked child, where its holder may not exist."""
-    global _lock
-    _lock = threading.RLock()
-
-
-os.register_at_fork(after_in_child=_renew_lock)
 
 
 def _still_running(name: str, limit_s: float) -> EmbeddedIsland | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import os
 import signal
 import sys
 import threading
@@ -17,6 +16,7 @@ from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.embedding import archive_exit, shutdown, signals
 from paxos_ray.embedding.running import RunningIsland, live_islands
+from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
 
@@ -245,4 +245,4 @@ program_end.hooks.append(_stop_all)
 # them, which must run after ours, and so be registered before it.
 weakref.finalize(_stop_all, bool).detach()
 atexit.register(program_end.begin)  # runs before the exit handler of the event loop
-os.register_at_fork(after_in_child=_leave_to_parent)
+on_fork(ForkStep.EMBEDDED_ISLANDS, in_child=_leave_to_parent)

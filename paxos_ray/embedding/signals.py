@@ -21,6 +21,7 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, NamedTuple
 
+from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.retry import Deadline
 
 _SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
@@ -195,11 +196,5 @@ def _unblock() -> None:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
 
 
-def _restore_in_child() -> None:
-    restore()
-    _unblock()
-
-
-os.register_at_fork(
-    before=_block_for_fork, after_in_parent=_unblock, after_in_child=_restore_in_child
-)
+on_fork(ForkStep.SIGNAL_HANDLERS, in_child=restore)
+on_fork(ForkStep.SIGNAL_MASK, before=_block_for_fork, in_parent=_unblock, in_child=_unblock)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple
 
 from paxos_ray.client.client import Client
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.handles.acquisition import RequestSpec, RequestStatus
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.loss_watch import OnLost
@@ -148,7 +149,8 @@ class Taking(Holding[Taken[V]]):
 
 
 _takings: weakref.WeakSet[Taking[Any]] = weakref.WeakSet()
-_takings_lock = threading.RLock()  # even `list(weak_set)` can race with an addition
+# Even `list(weak_set)` can race with an addition.
+_takings_lock = module_lock(globals(), "_takings_lock", threading.RLock)
 
 
 def block_of(client: Client, queue: str, delivery: object) -> TakingBlock | None:

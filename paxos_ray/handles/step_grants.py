@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.handles.typed import DecodedResponse
 from paxos_ray.machines.operations import Operation, without_key
 from paxos_ray.machines.standard.declarations import declaration_of
@@ -71,7 +72,7 @@ class _StepGrants:
 step_grants: dict[object, _StepGrants] = {}
 """The grants of running steps, keyed by step context. Usually empty."""
 
-_lock = threading.RLock()
+_lock = module_lock(globals(), "_lock", threading.RLock)
 
 
 def note_call(island: IslandId, operation: Operation, response: Response[Any]) -> None:

@@ -22,7 +22,7 @@ from ray.exceptions import (
 )
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray import system
+from paxos_ray import system, system_files
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.tracing import untraced
 from paxos_ray.durable.workflows.processes import Process
@@ -93,7 +93,7 @@ class DetachedStep:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)  # Ray's handler would raise in the step
         use_default_loop_policy()  # uvloop would swallow the errors of signal handlers
         _watch_descendants(credentials, job.name)
-        system.keep_sockets_from_forks()  # such as the workers of a data loader
+        system_files.keep_sockets_from_forks()  # such as the workers of a data loader
         Hold()  # never released, even if the step uses a test island
         show_attributes()
         place = own_process()

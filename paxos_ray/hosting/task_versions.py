@@ -36,6 +36,7 @@ from paxos_ray.durable.source.modules import (
 )
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.task_pickling import reduce_for_task
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.pickling.applications import Application, with_ordinary_names
 from paxos_ray.process_changes import replace
 from paxos_ray.transport import ray_internals
@@ -64,7 +65,7 @@ class _Upload(NamedTuple):
 
 
 _uploads: dict[tuple[str, str], _Upload] = {}  # keyed by connection ID and version ID
-_lock = threading.Lock()
+_lock = module_lock(globals(), "_lock", threading.Lock)
 _thread_versions: WeakKeyDictionary[threading.Thread, str] = WeakKeyDictionary()
 
 

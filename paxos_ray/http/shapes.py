@@ -21,6 +21,7 @@ from pydantic.dataclasses import is_pydantic_dataclass, rebuild_dataclass
 from typing_extensions import get_type_hints, is_typeddict
 
 from paxos_ray import InvalidArgument, TenantKey
+from paxos_ray.fork_safety import renew_property_locks
 
 MARK: Final[Any] = get_args(TenantKey)[1]
 
@@ -42,6 +43,7 @@ class _Type(NamedTuple):
     arguments: tuple[Any, ...] = ()
 
 
+@renew_property_locks
 class Shape:
     """The types that any of the given annotations allow for a value.
 

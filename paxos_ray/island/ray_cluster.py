@@ -20,6 +20,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.tracing import untraced
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport.ray_calls import as_remote
@@ -32,7 +33,7 @@ _CONNECT_TIMEOUT_S = 3.0
 _VERSION_MISMATCH = "Version mismatch"
 """The start of Ray's error when the Ray or Python version differs from the cluster's."""
 
-_connecting = threading.Lock()
+_connecting = module_lock(globals(), "_connecting", threading.Lock)
 
 
 class NoCluster(IslandError, ConnectionError):

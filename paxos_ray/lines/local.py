@@ -10,7 +10,7 @@ from __future__ import annotations
 import socket
 from hashlib import blake2b
 
-from paxos_ray.system import abstract_address
+from paxos_ray.system_files import abstract_address
 
 
 def connected(key: bytes) -> socket.socket | None:

@@ -23,6 +23,7 @@ from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome
 from paxos_ray.embedding.gateway_calls import GatewayWelcome
 from paxos_ray.embedding.owner_finder import introduce
 from paxos_ray.embedding.owner_record import Owner
+from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, connect_to_gateway
 from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES
 from paxos_ray.lines.line import Line
@@ -77,6 +78,7 @@ class _GatewayClient(RemoteClient):
             super()._route(operation, response, is_query)
 
 
+@renew_property_locks
 class GatewayProxy(AttachedProxy):
     """Connects to any gateway at the target's URL that can reach the island.
 

@@ -7,7 +7,6 @@ server forks, and before a test creates its island. A handle therefore contains 
 from __future__ import annotations
 
 import atexit
-import os
 import sys
 import threading
 from contextlib import suppress
@@ -19,6 +18,7 @@ from paxos_ray.client import program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId, home, home_client
 from paxos_ray.embedding.green_threads import reject_gevent
+from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
 from paxos_ray.machines.classes.running_method import refuse_nested_call
@@ -37,7 +37,7 @@ EXIT_TIMEOUT_S = 5.0
 _clients: dict[Target, RoutingClient] = {}
 _proxies: dict[Target, AttachedProxy] = {}
 _inherited: list[AttachedProxy] = []  # keeps their finalizers from running in a forked child
-_lock = threading.RLock()
+_lock = module_lock(globals(), "_lock", threading.RLock)
 
 
 class RoutingClient(IslandClient):
@@ -185,8 +185,6 @@ def _flush_at_child_exit() -> None:
 
 
 def _leave_to_parent() -> None:
-    global _lock
-    _lock = threading.RLock()
     while _proxies:
         _, proxy = _proxies.popitem()
         _inherited.append(proxy)
@@ -196,7 +194,7 @@ def _leave_to_parent() -> None:
 program_end.hooks.append(_flush_all)
 atexit.register(_end_sessions)  # runs after the next one, so daemon threads do not notice
 atexit.register(program_end.begin)  # runs before the event loop's exit handler
-os.register_at_fork(after_in_child=_leave_to_parent)
+on_fork(ForkStep.CLIENTS, in_child=_leave_to_parent)
 
 keep_names(__name__)
 RoutingClient.__name__ = "FolderClient"  # the digest of a step's argument contains this name

@@ -16,12 +16,14 @@ from weakref import WeakKeyDictionary
 import apsw
 import apsw.sqlite_extra
 
-from paxos_ray.system import never_free
+from paxos_ray.fork_safety import module_lock, temporary_change
+from paxos_ray.system_resources import never_free
 from paxos_ray.wire.errors import StorageError
 
 _VFS: Final = "cksmvfs"
 _FLAGS: Final = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI
-_defaults_lock = threading.RLock()  # guards APSW's process-wide defaults
+# Guards APSW's process-wide defaults.
+_defaults_lock = module_lock(globals(), "_defaults_lock", threading.RLock)
 _paths: Final = WeakKeyDictionary[apsw.Connection, Path]()
 _inherited: Final[dict[apsw.Connection, Path]] = {}  # connections inherited across a fork
 
@@ -68,8 +70,6 @@ def keep_inherited() -> None:
     Closing them would checkpoint and delete their write-ahead logs while the parent is still
     writing.
     """
-    global _defaults_lock
-    _defaults_lock = threading.RLock()  # the thread that held it is gone
     _inherited.update(_paths)
     keep_open_at_exit()
 
@@ -113,11 +113,9 @@ def _load_extension() -> None:
     with _defaults_lock:
         names = apsw.vfs_names()
         if _VFS not in names:
-            apsw.set_default_vfs("unix")
-            try:
+            with temporary_change(lambda: apsw.set_default_vfs(names[0])):
+                apsw.set_default_vfs("unix")
                 apsw.sqlite_extra.load(_open_without_hooks(":memory:", "unix"), "cksumvfs")
-            finally:
-                apsw.set_default_vfs(names[0])
 
 
 def _open_without_hooks(name: str, vfs: str) -> apsw.Connection:
@@ -127,9 +125,7 @@ def _open_without_hooks(name: str, vfs: str) -> apsw.Connection:
     """
     with _defaults_lock:
         hooks = apsw.connection_hooks
-        if hooks:
-            apsw.connection_hooks = []
-        try:
+        with temporary_change(lambda: setattr(apsw, "connection_hooks", hooks)):
+            if hooks:
+                apsw.connection_hooks = []
             return apsw.Connection(name, _FLAGS, vfs)
-        finally:
-            apsw.connection_hooks = hooks

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from paxos_ray.system import thread_clock
+from paxos_ray.system_resources import thread_clock
 
 _T = TypeVar("_T")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from paxos_ray.system import mounts
+from paxos_ray.system_files import mounts
 
 MEMORY = ("tmpfs", "ramfs")
 """Filesystem types whose contents are lost on reboot."""

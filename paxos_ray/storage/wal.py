@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from paxos_ray.system import sync_to_disk
+from paxos_ray.system_files import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 
 log = logging.getLogger("paxos_ray")

@@ -27,10 +27,12 @@ from ray.runtime_env import RuntimeEnv
 from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.pickling import by_value
 from paxos_ray.process_changes import replace
 from paxos_ray.retry import Deadline
-from paxos_ray.system import command_line, usable_cores
+from paxos_ray.system import command_line
+from paxos_ray.system_resources import usable_cores
 from paxos_ray.wire.ray_versions import unsupported_ray, uses_private_ray
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.signing import root_of
@@ -70,6 +72,9 @@ def wrap_shutdown(wrap: Callable[[Callable[..., None]], Callable[..., None]]) ->
     client_connect.disconnect = wrap(client_connect.disconnect)
 
 
+_first_query_lock = module_lock(globals(), "_first_query_lock", threading.Lock)
+
+
 @uses_private_ray("lock the first query of the cluster", _skip)
 def lock_first_query() -> None:
     """Add a lock around the connection setup for `ray.nodes` and similar functions.
@@ -79,11 +84,11 @@ def lock_first_query() -> None:
     """
     from ray._private.state import state
 
-    lock, shared = threading.Lock(), cast("Any", state)
+    shared = cast("Any", state)
     if connect := getattr(shared, "_check_connected", None):  # later releases have a lock
 
         def locked() -> None:
-            with lock:
+            with _first_query_lock:
                 connect()
 
         shared._check_connected = locked  # noqa: SLF001

@@ -14,7 +14,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import functools
-import os
 import time
 from collections import deque
 from collections.abc import Callable
@@ -26,6 +25,7 @@ import ray
 import paxos_ray.client.event_loop  # noqa: F401 - its exit handler must run after the one here
 from paxos_ray.client import blocking, program_end
 from paxos_ray.client.program_end import end_daemon_thread
+from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_internals import wrap_shutdown
@@ -117,7 +117,7 @@ def _note_fork() -> None:
     _forked = ray.is_initialized()
 
 
-os.register_at_fork(after_in_child=_note_fork)
+on_fork(ForkStep.RAY_CONNECTION, in_child=_note_fork)
 wrap_shutdown(_with_cleanup)
 atexit.register(leave)  # runs before the exit handlers of Ray and of `event_loop`
 atexit.register(program_end.begin)  # runs before `leave`

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import threading
 import time
 from functools import partial
@@ -11,6 +10,7 @@ from typing import Any, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
+from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_shutdown, task_waits
@@ -28,7 +28,7 @@ from paxos_ray.wire.signing import Credentials
 _POLL_INTERVAL_S = 0.002
 
 _clients: dict[tuple[str, Credentials, str], Client] = {}
-_lock = threading.RLock()
+_lock = module_lock(globals(), "_lock", threading.RLock)
 """Protects `_clients`. Never held during calls to Ray or an island, which may be slow.
 
 The lock is reentrant because the garbage collector may run a finalizer that unpickles a handle.
@@ -169,10 +169,8 @@ def _end_sessions(deadline: Deadline) -> None:
         client.close(ray_shutdown.shut_down())
 
 
-def _after_fork() -> None:
-    """In a forked child, replace the lock, which a thread that no longer exists may hold."""
-    global _lock
-    _lock = threading.RLock()
+def _leave_to_parent() -> None:
+    """In a forked child, make all calls of the inherited clients fail."""
     error = ray_shutdown.call_error()
     if error is not None:
         for each in dict.fromkeys(_clients.values()):
@@ -180,4 +178,4 @@ def _after_fork() -> None:
 
 
 ray_shutdown.hooks.append(_end_sessions)
-os.register_at_fork(after_in_child=_after_fork)
+on_fork(ForkStep.CLIENTS, in_child=_leave_to_parent)

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import paxos_ray
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.system import profiling
+from paxos_ray.frames import profiling
 from tests.durable.lockstep import Lockstep
 
 PACKAGE = f"{Path(paxos_ray.__file__).parent}/"
@@ -116,7 +116,7 @@ def _name_of(code: CodeType) -> str | None:
         or code.co_name in INLINED
     ):
         return None
-    if (file, code.co_name) == ("system.py", "profiling"):  # it was entered before the count began
+    if (file, code.co_name) == ("frames.py", "profiling"):  # it was entered before the count began
         return None
     return f"{file}:{code.co_qualname}"
 

@@ -30,12 +30,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 565, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 417, "client.client coordinator durable.host handles"),
-    "starter": Process("transport.starter transport.registry", 210, "citizen storage"),
+    "launching program": Process("island.launch", 569, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 421, "client.client coordinator durable.host handles"),
+    "starter": Process("transport.starter transport.registry", 211, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        604,
+        608,
         "citizen coordinator durable.host.host island storage",
     ),
 }

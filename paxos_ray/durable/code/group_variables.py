@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.wire.events import VARIABLE_CONFLICT
 
 log = logging.getLogger("paxos_ray")
@@ -30,7 +31,7 @@ class _Assignment:
 
 
 _assignments: dict[str, list[_Assignment]] = {}  # keyed by name, oldest first, for all islands
-_lock = threading.RLock()
+_lock = module_lock(globals(), "_lock", threading.RLock)
 
 
 class GroupVariables:

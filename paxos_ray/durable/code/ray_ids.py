@@ -18,13 +18,14 @@ from typing import Any, Final
 from uuid import UUID
 from weakref import WeakValueDictionary
 
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.wire.ray_versions import uses_private_ray
 
 _CLOUDPICKLE: Final = "ray.cloudpickle.cloudpickle"  # this package must not import Ray
 _PREFIX: Final = "paxos_ray "
 
 _in_use: WeakValueDictionary[str, RayIds] = WeakValueDictionary()
-_lock = threading.Lock()
+_lock = module_lock(globals(), "_lock", threading.Lock)
 
 
 class RayIds:

@@ -71,6 +71,7 @@ from paxos_ray.durable.workflows.execution import POLLING, ContinueAsNew, Execut
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.run import noting_runs
+from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER, digest_in, stored_keys
 from paxos_ray.machines.actors.schema.failure_messages import PINNED_MARK
 from paxos_ray.machines.actors.schema.run_rows import (
@@ -492,3 +493,6 @@ def _to_unwind() -> SimpleQueue[Execution]:
     queue: SimpleQueue[Execution] = SimpleQueue()
     threading.Thread(target=unwind, name="paxos_ray runs", daemon=True).start()
     return queue
+
+
+on_fork(ForkStep.THREADS, in_child=_to_unwind.cache_clear)

@@ -25,6 +25,7 @@ from paxos_ray.durable.source.modules import MainVersion, PrefixedVersion, Unpac
 from paxos_ray.durable.source.pieces import SourceFiles
 from paxos_ray.durable.source.program_files import ProgramFiles, files_of
 from paxos_ray.durable.source.transfer import download
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.errors import InvalidClass, UnknownObject, format_error
 from paxos_ray.machines.pickling.applications import (
     Application,
@@ -81,10 +82,12 @@ class _OwnApplication(Application):
 
 
 _loop_for_imports = cache(asyncio.new_event_loop)
-_loop_lock = threading.Lock()  # a second loop would be dropped without being closed
+# A second loop would be dropped without being closed.
+_loop_lock = module_lock(globals(), "_loop_lock", threading.Lock)
 _deployed: dict[tuple[str, str, str], _Deployed] = {}  # keyed by group, module and class
 _choices: WeakKeyDictionary[ProgramHosts, dict[tuple[str, ...], _LiveChoice]] = WeakKeyDictionary()
-_choice_lock = threading.Lock()  # all hosts and detached steps of a version need the same choice
+# All hosts and detached steps of a version need the same choice.
+_choice_lock = module_lock(globals(), "_choice_lock", threading.Lock)
 
 
 def note_imported_source(group: str, record: SourceRecord) -> None:

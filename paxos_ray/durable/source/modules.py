@@ -41,6 +41,7 @@ from paxos_ray.durable.source.startup.sitecustomize import (
     PackageFinder,
     distributions_in,
 )
+from paxos_ray.fork_safety import module_lock, renew_property_locks
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import (
     VERSION_DIGITS,
@@ -52,7 +53,7 @@ from paxos_ray.machines.pickling.applications import (
 from paxos_ray.process_changes import Hold, replace
 
 _beside: WeakValueDictionary[str, PrefixedVersion] = WeakValueDictionary()  # keyed by package
-_lock = threading.Lock()
+_lock = module_lock(globals(), "_lock", threading.Lock)
 _ABSENT: Final = object()
 
 _DATA_FINDERS: Final = (
@@ -63,6 +64,7 @@ _DATA_FINDERS: Final = (
 """The functions that look up a package in `sys.modules`, as (module, name, parameter)."""
 
 
+@renew_property_locks
 class UnpackedVersion(Application):
     """The version described by `record`, with its files unpacked in `folder`."""
 

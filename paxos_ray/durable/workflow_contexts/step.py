@@ -42,6 +42,7 @@ from paxos_ray.durable.workflows.journal import (
     Entry,
 )
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.actors.calls import Store, StoreReader
 from paxos_ray.machines.actors.schema.item_rows import ITEM_BYTES
 from paxos_ray.machines.actors.schema.rows import plain_row
@@ -63,7 +64,7 @@ _CHECK_INTERVAL_S: Final = 0.05
 
 _MAX_PAUSE_S: Final = 1e9
 
-_first_use = threading.RLock()
+_first_use = module_lock(globals(), "_first_use", threading.RLock)
 """Guards the lazily created parts of contexts."""
 
 

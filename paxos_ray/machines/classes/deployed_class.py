@@ -10,6 +10,7 @@ from functools import cached_property
 from io import BytesIO
 from typing import Any
 
+from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.constant_finder import unpicklable
 from paxos_ray.machines.classes.constant_guard import ConstantGuard
@@ -54,6 +55,7 @@ PYTHON = "{}.{}".format(*sys.version_info)
 """This Python's major and minor version, which determine bytecode compatibility."""
 
 
+@renew_property_locks
 class DeployedClass:
     """A loaded class with its methods, hooks and constants.
 

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
+from paxos_ray.fork_safety import module_lock
+
 _T = TypeVar("_T")
 
 _EXTRA_FRAMES = 200
@@ -22,7 +24,7 @@ Python's recursion limit is process-wide, so other threads temporarily get them 
 """
 
 _limits: list[int] = []  # the original limit, then the limit of each larger stack in use
-_limits_lock = threading.Lock()
+_limits_lock = module_lock(globals(), "_limits_lock", threading.Lock)
 _this_thread = threading.local()  # `limit` is set in threads with a larger stack
 
 

@@ -31,6 +31,7 @@ from weakref import WeakKeyDictionary
 
 import cloudpickle
 
+from paxos_ray.fork_safety import module_lock, temporary_change
 from paxos_ray.machines.pickling import by_name
 from paxos_ray.machines.pickling.annotations import (
     holds_scope,
@@ -403,7 +404,7 @@ _class_pickles: WeakKeyDictionary[type, bytes] = WeakKeyDictionary()
 _pickles_using: WeakKeyDictionary[type, tuple[frozenset[str], bytes]] = WeakKeyDictionary()
 _caller_classes: dict[Key, type] = {}
 _catalogue: ContextVar[Catalogue | None] = ContextVar("paxos_ray catalogue", default=None)
-_lock = threading.RLock()
+_lock = module_lock(globals(), "_lock", threading.RLock)
 
 
 def use(pickling: Any) -> None:
@@ -708,13 +709,17 @@ def _by_value() -> Iterator[None]:
         pickling = _pickling
         before = pickling.list_registry_pickle_by_value()
         user_modules = [each for each in loaded_user_modules() if each.__name__ not in before]
-        for module in user_modules:
-            pickling.register_pickle_by_value(module)
-        try:
-            yield
-        finally:
+
+        def unregister() -> None:
+            registered = pickling.list_registry_pickle_by_value()
             for module in user_modules:
-                pickling.unregister_pickle_by_value(module)
+                if module.__name__ in registered:
+                    pickling.unregister_pickle_by_value(module)
+
+        with temporary_change(unregister):
+            for module in user_modules:
+                pickling.register_pickle_by_value(module)
+            yield
 
 
 keep_names(__name__)

@@ -13,6 +13,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.storage.backups.key_text import (
     PRIVATE_PREFIX,
     decode_key_file,
@@ -108,6 +109,7 @@ class Encryption:
         return blake2b(text.encode(), key=self.naming_key.encode(), digest_size=20).hexdigest()
 
 
+@renew_property_locks
 class PrivateKeys:
     """The private keys passed as `decrypt_with`.
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import threading
 import time
 from collections.abc import Callable, Coroutine
@@ -18,6 +17,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
+from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.wire.errors import StorageError
 
 T = TypeVar("T")
@@ -250,4 +250,4 @@ class _Worker:
 
 
 _idle_workers: list[_Worker] = []
-os.register_at_fork(after_in_child=_idle_workers.clear)
+on_fork(ForkStep.THREADS, in_child=_idle_workers.clear)

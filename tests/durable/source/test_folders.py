@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from paxos_ray import StorageError, system
+from paxos_ray import StorageError, system_files
 from paxos_ray.durable.source import folders
 from paxos_ray.durable.source.folders import unpacked
 from paxos_ray.durable.source.pieces import SourceFiles
@@ -129,15 +129,15 @@ def test_a_folder_is_only_read_up_to_the_limit(tmp_path, monkeypatch, spare, is_
 def test_a_folder_that_cannot_be_removed_is_not_left_locked(tmp_path):
     with mock.patch.object(shutil, "rmtree"):
         path = unpack(tmp_path).path
-    os.close(system.lock_private_folder(path, is_shared=False))
+    os.close(system_files.lock_private_folder(path, is_shared=False))
 
 
 @pytest.mark.parametrize("error", [BlockingIOError, FileNotFoundError])
 def test_a_new_folder_that_another_process_sweeps_is_made_again(tmp_path, monkeypatch, error):
     lock = mock.Mock(
-        wraps=system.lock_private_folder, side_effect=chain([error], repeat(mock.DEFAULT))
+        wraps=system_files.lock_private_folder, side_effect=chain([error], repeat(mock.DEFAULT))
     )
-    monkeypatch.setattr(system, "lock_private_folder", lock)
+    monkeypatch.setattr(system_files, "lock_private_folder", lock)
     assert contents_of(unpack(tmp_path)) == FILES.contents
 
 

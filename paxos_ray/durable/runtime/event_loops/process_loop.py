@@ -18,8 +18,9 @@ from paxos_ray.durable.runtime.event_loops.loops import CANCEL_TIMEOUT_S, tasks_
 from paxos_ray.durable.runtime.observability.monitor import line_in
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.runtime.steps.step_loop import new_step_loop
+from paxos_ray.fork_safety import module_lock
+from paxos_ray.frames import frames_of
 from paxos_ray.machines.classes.running_method import shared_loop_threads
-from paxos_ray.system import frames_of
 
 BLOCKED_S: Final = 10.0
 """How long a turn runs before it checks whether the loop is blocked.
@@ -27,7 +28,7 @@ BLOCKED_S: Final = 10.0
 The turn raises an alarm if the loop then runs no callback for the same length of time.
 """
 
-_lock: Final = threading.Lock()
+_lock = module_lock(globals(), "_lock", threading.Lock)
 _loops: Final[dict[int, asyncio.AbstractEventLoop]] = {}  # by PID: threads do not survive a fork
 _tasks: Final[ContextVar[set[asyncio.Task[Any]] | None]] = ContextVar(
     "paxos_ray tasks", default=None

@@ -7,7 +7,6 @@ output is buffered until the line is complete. Output from other code passes thr
 from __future__ import annotations
 
 import io
-import os
 import sys
 import threading
 import time
@@ -19,6 +18,7 @@ from typing import Any, Final, TextIO
 from paxos_ray.durable.runtime.observability.log_records import current_mark, is_muted
 from paxos_ray.durable.workflow_contexts import StepContext
 from paxos_ray.durable.workflows.diagnostics.marked_lines import MAX_LINE_BYTES, with_mark
+from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.machines.context import current_context
 
 _FLUSH_INTERVAL_S: Final = 1.0
@@ -36,7 +36,7 @@ def mark_output() -> None:
 
 def _replace(stream: TextIO) -> TextIO:
     buffer = MarkingBuffer(stream)
-    os.register_at_fork(after_in_child=buffer.reset)
+    on_fork(ForkStep.OUTPUT, in_child=buffer.reset)
     threading.Thread(target=buffer.flush_regularly, name="paxos_ray output", daemon=True).start()
     # Handlers created earlier, such as in a worker setup hook, still use the old stream.
     stream.write = buffer.text.write  # type: ignore[method-assign]

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakSet
 
 from paxos_ray.client import tracing
+from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.machines.actors.schema.run_rows import CANCELLED
 
 MAX_WAITING_EXPORTS: Final = 10_000
@@ -22,9 +23,9 @@ MAX_WAITING_EXPORTS: Final = 10_000
 _INTERRUPTED: Final = "interrupted"
 _UNKNOWN_TYPE: Final = "_OTHER"  # OpenTelemetry's convention
 
-_room = threading.Semaphore(MAX_WAITING_EXPORTS)
+_room = module_lock(globals(), "_room", partial(threading.Semaphore, MAX_WAITING_EXPORTS))
 _entered: WeakSet[OpenSpan] = WeakSet()
-_entered_lock = threading.Lock()
+_entered_lock = module_lock(globals(), "_entered_lock", threading.Lock)
 
 Ending = Callable[[int], None]
 """A function that ends a span at the given time, in nanoseconds."""
@@ -151,3 +152,6 @@ def flush_spans(interrupts: bool = False) -> None:
 def _exporting() -> ThreadPoolExecutor:
     """Return the thread that ends spans, so that exporters cannot block a host's event loop."""
     return ThreadPoolExecutor(1, "paxos_ray spans")
+
+
+on_fork(ForkStep.THREADS, in_child=_exporting.cache_clear)
