@@ -195,6 +195,7 @@ def test_citizens_are_asked_in_turn_and_the_leader_last(world: World) -> None:
     world.read()
     assert [world.asked().id, world.asked().id] == ["c", "b"]
     assert world.learned == 1
+    settle()
     assert world.left == [(10, 1)] * 3
 
 
@@ -265,6 +266,7 @@ def test_a_session_read_goes_to_the_leader_if_other_citizens_are_behind(
     done(ClientAnswer(at(5), encode_replies([Reply(OK, 8)])))
     assert read.result(SOON_S) == 8
     assert world.quiet
+    settle()
     assert world.left == [(10, 1)]
 
 
@@ -372,6 +374,7 @@ def test_a_silent_citizen_is_left_out_but_its_late_response_is_used(
     assert read.result(SOON_S) == 3
     other.answers(4, at(2))
     assert read.result() == 3
+    settle()
     assert world.left == [(10, 1)], "it was one call for the caller"
 
 
@@ -410,6 +413,7 @@ def test_the_pending_rest_of_a_call_is_sent_before_later_reads() -> None:
     assert len(last.queries) == 2
     last.answers(3, at(1))
     assert [response.result(SOON_S) for response in (*responses, late)] == [1, 1, 2, 2, 3, 3]
+    settle()
     assert sum(calls for _, calls in one.left) == 7
     one.close(RuntimeError("over"))
 
