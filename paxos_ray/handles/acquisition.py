@@ -15,7 +15,8 @@ from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.handles.background import await_answer, call_until_answered, in_background
 from paxos_ray.handles.grants import Grant, GrantId, Lease
-from paxos_ray.handles.loss_watch import OnLost, check_callback, watch_grant
+from paxos_ray.handles.keep_alive import check_level, keep_alive
+from paxos_ray.handles.loss_watch import OnLost, check_callback, known_lease, watch_grant
 from paxos_ray.handles.standard import StandardCall, StandardObject
 from paxos_ray.handles.step_grants import note_grant, note_wait
 from paxos_ray.handles.steps import (
@@ -28,10 +29,13 @@ from paxos_ray.handles.steps import (
     send,
 )
 from paxos_ray.machines.errors import MachineError, NotHeld
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.registry import RETIRED
-from paxos_ray.machines.values.checks import Duration, in_milliseconds
+from paxos_ray.machines.standard.offers import PASSED
+from paxos_ray.machines.values.checks import Duration, flag, in_milliseconds
 from paxos_ray.wire.errors import (
     EventsGone,
+    InvalidArgument,
     IslandError,
     NoQuorum,
     OutcomeUnknown,
@@ -45,12 +49,18 @@ T = TypeVar("T")
 class RequestStatus(NamedTuple):
     """The current state of a request; `payload` is the value that came with the grant."""
 
-    state: Literal["held", "waiting", "lost", "retired", "session ended"]
+    state: Literal["held", "waiting", "lost", "retired", "session ended", "passed over"]
     payload: Any = None
 
 
 WAITING, LOST = RequestStatus("waiting"), RequestStatus("lost")
 OBJECT_RETIRED, SESSION_ENDED = RequestStatus("retired"), RequestStatus("session ended")
+PASSED_OVER = RequestStatus("passed over")
+
+CLAIM_MS = 3_000
+"""How long a queue or a rate limiter waits for a waiter's first claim, in log time."""
+
+_MAX_CLAIM_MS = 60_000
 
 _UNANSWERED_MESSAGE = "no response in time; the request is being withdrawn"
 
@@ -64,6 +74,14 @@ class GrantingHandle(StandardObject):
     """Returns whether a request was granted or is still waiting."""
     cancel: Any
     """Cancels a waiting request."""
+
+
+class Request(NamedTuple):
+    """The call that makes a request, and the call that confirms it. See `RequestSpec.calls`."""
+
+    ask: StandardCall[Any, Any]
+    arguments: tuple[Any, ...]
+    confirm: StandardCall[Any, Any] | None
 
 
 class RequestSpec(Generic[T]):
@@ -84,12 +102,16 @@ class RequestSpec(Generic[T]):
     If so, it is safe to repeat the request after the session has ended.
     """
 
+    has_offers: ClassVar[bool] = False
+    """Whether the object can pass over a waiter that does not confirm its grant in time."""
+
     timeout_message = "not granted in time"
     """The message to use for `TimedOut`."""
 
     on_lost: OnLost | None = None
     lease_ms: int | None = None
-    """The requested lease, if there is an `on_lost`."""
+    """The requested lease, if there is an `on_lost` or it is kept alive."""
+    is_kept_alive = False
 
     def __init__(
         self,
@@ -103,11 +125,21 @@ class RequestSpec(Generic[T]):
         self.ask, self.arguments, self.give_back = ask, arguments, give_back
         self.granted_word = granted_word
 
-    def notifying(self, on_lost: OnLost | None, lease_ms: Duration | None) -> Self:
-        """Set the holder's callback and return this object. Raises `InvalidArgument`."""
+    def with_options(
+        self, on_lost: OnLost | None, lease_ms: Duration | None, keep_alive: bool
+    ) -> Self:
+        """Set the holder's options and return this object. Raises `InvalidArgument`."""
+        if keep_alive is not False and flag("keep_alive", keep_alive):
+            if lease_ms is None:
+                raise InvalidArgument(
+                    "keep_alive needs lease_ms: choose a lease that is longer than a failover, "
+                    "and than any work that can outlive this process"
+                )
+            self.is_kept_alive = True
         if on_lost is not None:
             check_callback(on_lost)
             self.on_lost = on_lost
+        if on_lost is not None or self.is_kept_alive:
             self.lease_ms = in_milliseconds(lease_ms)  # `ask` rejects an invalid one
         return self
 
@@ -124,6 +156,10 @@ class RequestSpec(Generic[T]):
         """
         return self.ask, None
 
+    def lapsing_request(self, claim_ms: int) -> Request:
+        """Return the form of the request that may be passed over. See `has_offers`."""
+        raise NotImplementedError
+
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
         """Validate a grant before returning it to the caller.
 
@@ -131,6 +167,10 @@ class RequestSpec(Generic[T]):
         """
         yield from ()
         return status
+
+    def status_when_gone(self, cancel_result: str) -> RequestStatus:
+        """Return the state of a request that its confirmation found to be gone."""
+        return PASSED_OVER if cancel_result == PASSED else LOST
 
     def timeout_error(self, answer: tuple[Any, ...]) -> Steps[TimedOut]:
         """Build the error for a withdrawn request. `answer` is empty if its session ended."""
@@ -167,9 +207,10 @@ class RequestSpec(Generic[T]):
 def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
     """Make a request and wait until it is granted.
 
-    If the session ends during the wait, the request loses its place in the wait queue and is
-    repeated. If the caller stops waiting for any reason, the request is withdrawn, in a background
-    thread if it cannot be withdrawn immediately. Errors from `ask` propagate.
+    If the session ends during the wait or the request is passed over, it loses its place in the
+    wait queue and is repeated. If the caller stops waiting for any reason, the request is
+    withdrawn, in a background thread if it cannot be withdrawn immediately. Errors from `ask`
+    propagate.
 
     Returns:
         The result of `ask` and the value that came with the grant.
@@ -180,11 +221,22 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
     """
     response: Response[Any] | None = None  # the call to withdraw if this fails
     tried = False
+    client, claim_ms = spec.handle.client, CLAIM_MS
+    if spec.is_kept_alive:
+        with _describe_timeouts(spec.handle, "no response in time; the request was not made"):
+            yield from check_level(spec.handle)
     try:
         while True:
             request, confirm = spec.calls()
             lease = Lease.starting_now(spec.lease_ms)
-            response = yield from send(request, *spec.arguments((yield from has_time())))
+            may_wait = yield from has_time()
+            # On a test island, time would pass faster than a waiter can claim its offer.
+            may_lapse = may_wait and spec.has_offers and client.link.has_real_time
+            is_probe = may_lapse and client.seen is None  # its response tells the feature level
+            arguments = spec.arguments(may_wait and not is_probe)
+            if may_lapse and client.level >= Feature.LAPSING_OFFERS:
+                request, arguments, confirm = spec.lapsing_request(claim_ms)
+            response = yield from send(request, *arguments)
             note_wait(response)
             answer, status = yield from _final_status(spec, response, confirm)
             if status.state == "held":
@@ -196,6 +248,10 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                 response = None
                 continue
             response = None
+            if is_probe and status is WAITING and client.seen is not None:
+                continue
+            if status is PASSED_OVER:  # a slow connection or a busy process needs more time
+                claim_ms = min(2 * claim_ms, _MAX_CLAIM_MS)
             if status is LOST:
                 raise NotHeld(f"{spec.handle!r}: request {answer[1]} is no longer held or waiting")
             if status is OBJECT_RETIRED:
@@ -223,8 +279,15 @@ def _start_holding(spec: RequestSpec[Any], number: int, lease: Lease) -> Steps[N
     """Track a grant that is about to be returned to its holder."""
     handle = spec.handle
     id = _id_of(spec, number)
-    if spec.on_lost is not None:
-        yield from watch_grant(handle, id, lease, spec.lease_ms, spec.on_lost)
+    if spec.is_kept_alive and spec.lease_ms is not None:
+        kept = yield from keep_alive(handle, id, spec.lease_ms)
+        if spec.on_lost is not None:
+            watch_grant(handle, kept, kept.lease, spec.on_lost)
+    elif spec.on_lost is not None:
+        lease = yield from known_lease(handle, id, lease, spec.lease_ms)
+        if (grant := Grant.track(handle.client, id, lease)) is None:
+            raise NotHeld(f"{handle!r}: {number} was granted, but its session ended")
+        watch_grant(handle, grant, lease, spec.on_lost)
     elif (grant := Grant.find(handle.client, id)) is not None:
         grant.end_wait()
     note_grant(handle.client.island_id, id.name, id.kind, number)
@@ -360,7 +423,7 @@ def _cancel(
     if cancel_result == "cancelled":
         return WAITING
     if cancel_result != spec.granted_word:
-        return LOST
+        return spec.status_when_gone(cancel_result)
     return known if known.state == "held" else (yield from spec.query_status(answer))
 
 

@@ -11,7 +11,7 @@ from typing import Any, Generic, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.fork_safety import module_lock
-from paxos_ray.handles.acquisition import RequestSpec, RequestStatus
+from paxos_ray.handles.acquisition import Request, RequestSpec, RequestStatus
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.loss_watch import OnLost
 from paxos_ray.handles.standard import StandardCall
@@ -54,13 +54,17 @@ class TakeRequest(RequestSpec[Taken[V]]):
     """Describes how `Queue.take` requests an item."""
 
     handle: Any  # the `Queue`, without `of`: only `accept` decodes
+    has_offers = True
     timeout_message = "there was no item in time"
 
-    def __init__(self, queue: Any, lease_ms: Duration | None, on_lost: OnLost | None) -> None:
+    def __init__(
+        self, queue: Any, lease_ms: Duration | None, on_lost: OnLost | None, keep_alive: bool
+    ) -> None:
         self._decode = queue._decode  # noqa: SLF001 - this class is part of the handle
         queue = queue._without_type()  # noqa: SLF001
         super().__init__(queue, queue.ask, lambda wait: (lease_ms, wait), queue.release, "taken")
-        self.notifying(on_lost, lease_ms)
+        self._requested_ms = lease_ms
+        self.with_options(on_lost, lease_ms, keep_alive)
 
     @property
     def undo(self) -> StandardCall[Any, Any] | None:
@@ -71,6 +75,11 @@ class TakeRequest(RequestSpec[Taken[V]]):
     def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any] | None]:
         """See `RequestSpec.calls`."""
         return self.handle._claim, self.handle._confirm  # noqa: SLF001 - part of the handle
+
+    def lapsing_request(self, claim_ms: int) -> Request:
+        """See `RequestSpec.lapsing_request`."""
+        ask, confirm = self.handle._await_offer, self.handle._confirm_offer  # noqa: SLF001
+        return Request(ask, (claim_ms, self._requested_ms), confirm)
 
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
         """Decode the item. See `RequestSpec.accept`.

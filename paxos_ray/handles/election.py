@@ -39,6 +39,7 @@ class Election(GrantingHandle):
     resign = ChangeMethod(Machine.resign)
     renew = ChangeMethod(Machine.renew)
     cancel = ChangeMethod(Machine.cancel)
+    _keep_alive = ChangeMethod(Machine.keep_alive)
 
     leader = QueryMethod(Machine.leader)
     candidates = QueryMethod(Machine.candidates)
@@ -51,6 +52,7 @@ class Election(GrantingHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> int:
         """Run for election and wait until elected.
 
@@ -63,6 +65,7 @@ class Election(GrantingHandle):
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
             on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
 
         Returns:
             The term.
@@ -74,7 +77,7 @@ class Election(GrantingHandle):
             NotHeld: The caller was elected but immediately lost the leadership, or the election was
                 retired.
         """
-        return wait(acquire(self._request_spec(value, lease_ms, on_lost)), timeout_s)
+        return wait(acquire(self._request_spec(value, lease_ms, on_lost, keep_alive)), timeout_s)
 
     async def campaign_async(
         self,
@@ -83,6 +86,7 @@ class Election(GrantingHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> int:
         """Async version of `campaign`.
 
@@ -92,8 +96,11 @@ class Election(GrantingHandle):
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
             on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
         """
-        return await wait_async(acquire(self._request_spec(value, lease_ms, on_lost)), timeout_s)
+        return await wait_async(
+            acquire(self._request_spec(value, lease_ms, on_lost, keep_alive)), timeout_s
+        )
 
     def leading(
         self,
@@ -102,6 +109,7 @@ class Election(GrantingHandle):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> Holding[int]:
         """Return a context manager that waits until elected and resigns on exit.
 
@@ -114,11 +122,12 @@ class Election(GrantingHandle):
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
             on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
 
         Raises:
             NotHeld: On exit, if the leadership was lost during the block.
         """
-        return Holding(self._request_spec(value, lease_ms, on_lost), timeout_s)
+        return Holding(self._request_spec(value, lease_ms, on_lost, keep_alive), timeout_s)
 
     def observe(self, *, timeout_s: Duration | None = None) -> Observation:
         """Iterate over the leaders, starting with the current one.
@@ -134,12 +143,12 @@ class Election(GrantingHandle):
         return Observation(self, self.leader, timeout_s)
 
     def _request_spec(
-        self, value: Any, lease_ms: Duration | None, on_lost: OnLost | None
+        self, value: Any, lease_ms: Duration | None, on_lost: OnLost | None, keep_alive: bool
     ) -> RequestSpec[int]:
         spec: RequestSpec[int] = RequestSpec(
             self, self.stand, lambda _: (value, lease_ms), self.resign, "elected"
         )
-        return spec.notifying(on_lost, lease_ms)
+        return spec.with_options(on_lost, lease_ms, keep_alive)
 
 
 keep_names(__name__)

@@ -89,10 +89,13 @@ class Grant:
         self.renewals: dict[GrantCall, Lease] = {}  # unanswered ones, which may shorten the lease
         self.is_waiting = True  # until this process learns of the grant
         self.is_releasing = False
+        self.is_kept_alive = False
+        self.renewing: asyncio.Task[None] | None = None
         self.on_lost: Callable[[], None] | None = None
         self.watch: asyncio.Task[None] | None = None
         self._session = session
         self._timer: asyncio.TimerHandle | None = None
+        self._overdue: Lease | None = None  # the kept lease that was last reported as late
         self._pid = os.getpid()
 
     @classmethod
@@ -192,8 +195,8 @@ class Grant:
         if self._timer is not None:
             self._timer.cancel()
         if not self.is_tracked:
-            if self.watch is not None:
-                self.watch.cancel()
+            for task in filter(None, (self.watch, self.renewing)):
+                task.cancel()
             return
         if self.is_waiting or self.is_releasing or not self.client.link.has_real_time:
             return
@@ -209,7 +212,10 @@ class Grant:
         if left_s > 0:
             self._timer = loop.call_later(left_s, self._check) if left_s < inf else None
         elif self.on_lost is None:
-            if self.forget():  # if it has survived, a renewal tracks it again
+            # If the grant has survived, a renewal tracks it again. Ours need this record.
+            is_news = self._overdue != self.lease if self.is_kept_alive else self.forget()
+            self._overdue = self.lease
+            if is_news:
                 self._warn("has probably lost", "its lease was not renewed in time")
         else:
             what = "lease" if lease_left_s <= 0 else "session"
@@ -276,7 +282,7 @@ class GrantCall:
                 grant.hold(self._lease)
         elif (grant := self._find()) is None:
             pass
-        elif action is Action.RELEASE or result == "cancelled":
+        elif action is Action.RELEASE or result in ("cancelled", "passed"):
             grant.forget()
         elif action is Action.REVOKE:
             if result:

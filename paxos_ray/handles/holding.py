@@ -43,8 +43,9 @@ class Holding(Generic[T]):
     #### The `on_lost` callback
 
     Every method that waits for a grant accepts `on_lost`. It is called at most once per grant,
-    without arguments, in a new thread, and may call the island. If it is a coroutine function, it
-    runs on the holder's event loop instead. An exception that it raises is logged.
+    without arguments, in a new thread, and may call the island. The holder's event loop is woken
+    when it returns, so it can be an `asyncio.Event`'s `set` or a task's `cancel`. A coroutine
+    function runs on that loop instead. An exception is logged, and `sys.exit` has no effect.
 
     It is called when the session ends, the lease expires, the grant is revoked, the object is
     retired or the island shuts down. It is also called once 80% of the lease or of `session_ms` has
@@ -57,6 +58,16 @@ class Holding(Generic[T]):
 
     A callback costs one read and a watch. If the wait for the grant took more than a tenth of
     `lease_ms`, the lease is also renewed once, so that the holder knows when it started.
+
+    #### Leases that renew themselves
+
+    With `keep_alive=True`, this process renews the lease until the grant is released or its loss is
+    confirmed. If the process dies or is cut off, the grant ends with the lease, even if its session
+    ends earlier. The holder's session is then shown as `(0, 0)`. A lease is shortened to the
+    island's `session_ms`, which does not limit how long a live holder keeps it.
+
+    The option costs one more write before the grant is returned, and ten per lease. It raises
+    `UpgradeNeeded` below feature level 22. On a test island, the lease starts as the session ends.
     """
 
     def __init__(

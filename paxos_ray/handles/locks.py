@@ -78,6 +78,7 @@ class Lock(EnterableHandle):
     renew = ChangeMethod(LockMachine.renew)
     cancel = ChangeMethod(LockMachine.cancel)
     revoke = ChangeMethod(LockMachine.revoke)
+    _keep_alive = ChangeMethod(LockMachine.keep_alive)
 
     holder = QueryMethod(LockMachine.holder)
     holders = QueryMethod(LockMachine.holders)
@@ -92,6 +93,7 @@ class Lock(EnterableHandle):
         lease_ms: Duration | None = None,
         label: Any = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> int:
         """Wait for the lock and return its fencing token.
 
@@ -106,6 +108,7 @@ class Lock(EnterableHandle):
                 there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
 
         Raises:
             TimedOut: The lock was not granted in time.
@@ -114,7 +117,8 @@ class Lock(EnterableHandle):
             NotHeld: The lock was granted but immediately lost, or it was retired.
         """
         return wait(
-            _acquire(self._request_spec(shared, lease_ms, label, on_lost), lease_ms), timeout_s
+            _acquire(self._request_spec(shared, lease_ms, label, on_lost, keep_alive), lease_ms),
+            timeout_s,
         )
 
     async def acquire_async(
@@ -125,6 +129,7 @@ class Lock(EnterableHandle):
         lease_ms: Duration | None = None,
         label: Any = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> int:
         """Async version of `acquire`.
 
@@ -136,9 +141,11 @@ class Lock(EnterableHandle):
                 there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
         """
         return await wait_async(
-            _acquire(self._request_spec(shared, lease_ms, label, on_lost), lease_ms), timeout_s
+            _acquire(self._request_spec(shared, lease_ms, label, on_lost, keep_alive), lease_ms),
+            timeout_s,
         )
 
     def held(
@@ -149,6 +156,7 @@ class Lock(EnterableHandle):
         lease_ms: Duration | None = None,
         label: Any = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> Holding[int]:
         """Return a context manager that acquires the lock and releases it on exit.
 
@@ -163,20 +171,26 @@ class Lock(EnterableHandle):
                 there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
 
         Raises:
             NotHeld: On exit, if the lock was lost during the block.
         """
-        return Holding(self._request_spec(shared, lease_ms, label, on_lost), timeout_s)
+        return Holding(self._request_spec(shared, lease_ms, label, on_lost, keep_alive), timeout_s)
 
     def _request_spec(
-        self, shared: bool, lease_ms: Duration | None, label: Any, on_lost: OnLost | None
+        self,
+        shared: bool,
+        lease_ms: Duration | None,
+        label: Any,
+        on_lost: OnLost | None,
+        keep_alive: bool,
     ) -> RequestSpec[int]:
         ask = self.share if flag("shared", shared) else self.ask
         spec: RequestSpec[int] = RequestSpec(
             self, ask, lambda wait: (lease_ms, wait, label), self.release, "granted"
         )
-        return spec.notifying(on_lost, lease_ms)
+        return spec.with_options(on_lost, lease_ms, keep_alive)
 
 
 class Semaphore(EnterableHandle):
@@ -205,6 +219,7 @@ class Semaphore(EnterableHandle):
     renew = ChangeMethod(SemaphoreMachine.renew)
     cancel = ChangeMethod(SemaphoreMachine.cancel)
     revoke = ChangeMethod(SemaphoreMachine.revoke)
+    _keep_alive = ChangeMethod(SemaphoreMachine.keep_alive)
 
     limit = QueryMethod(SemaphoreMachine.limit)
     available = QueryMethod(SemaphoreMachine.available)
@@ -220,6 +235,7 @@ class Semaphore(EnterableHandle):
         lease_ms: Duration | None = None,
         label: Any = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> int:
         """Wait for permits and return the token that releases them.
 
@@ -233,12 +249,14 @@ class Semaphore(EnterableHandle):
                 default, there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
 
         Raises:
             InvalidArguments: `permits` exceeds the semaphore's total number of permits.
         """
         return wait(
-            _acquire(self._request_spec(permits, lease_ms, label, on_lost), lease_ms), timeout_s
+            _acquire(self._request_spec(permits, lease_ms, label, on_lost, keep_alive), lease_ms),
+            timeout_s,
         )
 
     async def acquire_async(
@@ -249,6 +267,7 @@ class Semaphore(EnterableHandle):
         lease_ms: Duration | None = None,
         label: Any = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> int:
         """Async version of `acquire`.
 
@@ -259,9 +278,11 @@ class Semaphore(EnterableHandle):
                 default, there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
         """
         return await wait_async(
-            _acquire(self._request_spec(permits, lease_ms, label, on_lost), lease_ms), timeout_s
+            _acquire(self._request_spec(permits, lease_ms, label, on_lost, keep_alive), lease_ms),
+            timeout_s,
         )
 
     def held(
@@ -272,6 +293,7 @@ class Semaphore(EnterableHandle):
         lease_ms: Duration | None = None,
         label: Any = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> Holding[int]:
         """Return a context manager that acquires permits and releases them on exit.
 
@@ -285,23 +307,29 @@ class Semaphore(EnterableHandle):
                 default, there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
         """
-        return Holding(self._request_spec(permits, lease_ms, label, on_lost), timeout_s)
+        return Holding(self._request_spec(permits, lease_ms, label, on_lost, keep_alive), timeout_s)
 
     def _request_spec(
-        self, permits: int, lease_ms: Duration | None, label: Any, on_lost: OnLost | None
+        self,
+        permits: int,
+        lease_ms: Duration | None,
+        label: Any,
+        on_lost: OnLost | None,
+        keep_alive: bool,
     ) -> RequestSpec[int]:
         spec: RequestSpec[int] = RequestSpec(
             self, self.ask, lambda wait: (permits, lease_ms, wait, label), self.release
         )
-        return spec.notifying(on_lost, lease_ms)
+        return spec.with_options(on_lost, lease_ms, keep_alive)
 
 
 def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:
     """Acquire a grant, recording it if it would outlive a failed actor method or step."""
     context = current_context.get()
     token = yield from acquire(spec)
-    if isinstance(context, HandleContext) and lease_ms is None:
+    if isinstance(context, HandleContext) and (lease_ms is None or spec.is_kept_alive):
         context._note_grant(spec.handle, token)
     return token
 

@@ -54,20 +54,18 @@ def check_callback(on_lost: OnLost) -> None:
         ) from None
 
 
-def watch_grant(
-    handle: Any, id: GrantId, lease: Lease, lease_ms: int | None, on_lost: OnLost
-) -> Steps[None]:
-    """Arrange for `on_lost` to be called. Raises `NotHeld` if the grant is already lost.
-
-    `lease` counts from when the request was sent.
-    """
+def known_lease(handle: Any, id: GrantId, lease: Lease, lease_ms: int | None) -> Steps[Lease]:
+    """Return a grant's lease, given the one that counts from when the request was sent."""
     if lease.left_s(_STALE_AFTER) < 0:  # only the island knows when during the wait it started
         lease = Lease.starting_now(lease_ms)
-        with suppress(OutcomeUnknown):  # the session has ended, which is handled below
+        with suppress(OutcomeUnknown):  # the session has ended, so the caller cannot track it
             yield from ask(handle.renew, id.number, lease_ms)
-    grant = Grant.track(handle.client, id, lease)
-    if grant is None:
-        raise NotHeld(f"{handle!r}: {id.number} was granted, but {SESSION_ENDED}")
+    return lease
+
+
+def watch_grant(handle: Any, grant: Grant, lease: Lease, on_lost: OnLost) -> None:
+    """Arrange for `on_lost` to be called. Raises `NotHeld` if the grant is already lost."""
+    id = grant.id
     grant.on_lost = _Callback(on_lost, id).start
     if not grant.is_tracked:  # it ended before there was a callback to call
         grant.on_lost = None
@@ -133,9 +131,26 @@ class _Callback:
     def start(self) -> None:
         threading.Thread(target=self._run, name=f"on_lost {self._id.name}", daemon=True).start()
 
+    def _call(self) -> object:
+        try:
+            return self._on_lost()
+        except SystemExit:
+            log.warning(
+                "the on_lost callback of %s %r called sys.exit, which ended only the callback's "
+                "thread. To stop the program, set an event that it checks, or call os._exit",
+                self._id.kind,
+                self._id.name,
+            )
+            return None
+        finally:
+            # `Event.set` and `Task.cancel` queue work on the holder's loop, but do not wake it.
+            if self._loop is not None:
+                with suppress(RuntimeError):  # it is closed
+                    self._loop.call_soon_threadsafe(bool)
+
     def _run(self) -> None:
         try:
-            result = self._on_lost()
+            result = self._call()
             if not inspect.iscoroutine(result):
                 return
             if self._loop is None or self._loop.is_closed():

@@ -126,6 +126,9 @@ class Queue(GrantingHandle, Generic[V]):
     _cancel_unless_id = ChangeMethod(Machine[V].cancel_unless_id)
     _request_unkept = ChangeMethod(Machine[V].request)
     _claim = TakeMethod(Machine[V].claim)
+    _await_offer = TakeMethod(Machine[V].await_offer)
+    _confirm_offer = ChangeMethod(Machine[V].confirm_offer)
+    _keep_alive = ChangeMethod(Machine[V].keep_alive)
     _confirm = ChangeMethod(Machine[V].confirm)
 
     limit = QueryMethod(Machine[V].limit)
@@ -275,6 +278,7 @@ class Queue(GrantingHandle, Generic[V]):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> Taken[V]:
         """Wait for an item and take it.
 
@@ -287,6 +291,7 @@ class Queue(GrantingHandle, Generic[V]):
             lease_ms: Maximum time to hold the item without renewing, in milliseconds. By default,
                 there is no lease.
             on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
 
         Raises:
             TimedOut: No item became available in time.
@@ -294,7 +299,7 @@ class Queue(GrantingHandle, Generic[V]):
             InvalidArguments: An argument is invalid.
             NotHeld: An item was delivered but immediately lost, or the queue was retired.
         """
-        return wait(acquire(TakeRequest(self, lease_ms, on_lost)), timeout_s)
+        return wait(acquire(TakeRequest(self, lease_ms, on_lost, keep_alive)), timeout_s)
 
     async def take_async(
         self,
@@ -302,6 +307,7 @@ class Queue(GrantingHandle, Generic[V]):
         timeout_s: Duration | None = None,
         lease_ms: Duration | None = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> Taken[V]:
         """Async version of `take`.
 
@@ -310,8 +316,11 @@ class Queue(GrantingHandle, Generic[V]):
             lease_ms: Maximum time to hold the item without renewing, in milliseconds. By default,
                 there is no lease.
             on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
         """
-        return await wait_async(acquire(TakeRequest(self, lease_ms, on_lost)), timeout_s)
+        return await wait_async(
+            acquire(TakeRequest(self, lease_ms, on_lost, keep_alive)), timeout_s
+        )
 
     def taking(
         self,
@@ -320,6 +329,7 @@ class Queue(GrantingHandle, Generic[V]):
         lease_ms: Duration | None = None,
         retry_delay_ms: Duration | None = None,
         on_lost: OnLost | None = None,
+        keep_alive: bool = False,
     ) -> Holding[Taken[V]]:
         """Return a context manager that takes an item and acknowledges it on exit.
 
@@ -338,11 +348,12 @@ class Queue(GrantingHandle, Generic[V]):
                 attempt is immediate, and later attempts use exponential backoff that doubles from
                 100 ms up to one minute.
             on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
+            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
 
         Raises:
             NotHeld: On exit, if the item was lost during the block.
         """
-        return Taking(TakeRequest(self, lease_ms, on_lost), timeout_s, retry_delay_ms)
+        return Taking(TakeRequest(self, lease_ms, on_lost, keep_alive), timeout_s, retry_delay_ms)
 
     def join(self, *, timeout_s: Duration | None = None) -> None:
         """Wait until the queue is empty and all taken items have been acknowledged.

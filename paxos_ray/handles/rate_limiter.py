@@ -9,7 +9,14 @@ from typing import Any
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.outages import timed_out
-from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, RequestStatus, obtain
+from paxos_ray.handles.acquisition import (
+    PASSED_OVER,
+    GrantingHandle,
+    Request,
+    RequestSpec,
+    RequestStatus,
+    obtain,
+)
 from paxos_ray.handles.standard import ChangeMethod, P, QueryMethod, R, StandardCall
 from paxos_ray.handles.steps import NotSent, Steps, answer_to, ask, has_time, send, wait, wait_async
 from paxos_ray.machines.errors import NotHeld
@@ -50,8 +57,9 @@ class RateLimiter(GrantingHandle):
 
     #### Waiters that die
 
-    A request that is still waiting when its process dies uses no quota. It keeps its place in the
-    wait queue, or the amount reserved for it, until its session ends.
+    A request that is still waiting when its process dies uses no quota. If it does not claim its
+    grant within three seconds, it is passed over, along with that process's other requests. A
+    process that was merely slow asks again, from the back of the wait queue.
     """
 
     __slots__ = ()
@@ -69,6 +77,7 @@ class RateLimiter(GrantingHandle):
     state = QueryMethod(Machine.state)
 
     _ask = ChangeMethod(Machine.acquire)
+    _await_offer = ChangeMethod(Machine.await_offer)
     _claim = ChangeMethod(Machine.claim)
     _estimate = ChangeMethod(Machine.estimate)
     _report = ChangeMethod(Machine.report)
@@ -125,9 +134,12 @@ class RateLimiter(GrantingHandle):
 class _QuotaSpec(RequestSpec[None]):
     """A request for quota. A grant is reported instead of released."""
 
+    has_offers = True
+
     def __init__(self, limiter: RateLimiter, amount: int, key: str) -> None:
         request = limiter._ask  # noqa: SLF001 - these calls are private only to users
         super().__init__(limiter, request, lambda wait: (amount, key, wait), None)
+        self._await_offer = limiter._await_offer  # noqa: SLF001
         self._claim = limiter._claim  # noqa: SLF001
         self._estimate = limiter._estimate  # noqa: SLF001
         self._report = limiter._report  # noqa: SLF001
@@ -143,6 +155,12 @@ class _QuotaSpec(RequestSpec[None]):
     def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any]]:
         self._sent_at = real_time.monotonic()
         return self.ask, self._claim
+
+    def lapsing_request(self, claim_ms: int) -> Request:
+        return Request(self._await_offer, (claim_ms, self._amount, self._key), self._claim)
+
+    def status_when_gone(self, cancel_result: str) -> RequestStatus:
+        return PASSED_OVER  # or the limiter was resized, in which case a new request will say so
 
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
         ticket = answer[1]

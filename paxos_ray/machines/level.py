@@ -353,6 +353,10 @@ class Feature:
 
     THIRD_RELAY: Final = 22
     """An island with at least five voters can have a second deputy."""
+    KEPT_LEASES: Final = 22
+    """A lease that is kept alive outlasts its session."""
+    LAPSING_OFFERS: Final = 22
+    """A queue or a rate limiter passes over a waiter that does not claim its offer in time."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

@@ -236,7 +236,8 @@ def test_a_loss_just_before_the_callback_is_registered_is_not_missed(island, mon
         grant.lose("its session ended")
         return grant
 
-    monkeypatch.setattr("paxos_ray.handles.loss_watch.Grant", SimpleNamespace(track=track_and_lose))
+    losing = SimpleNamespace(track=track_and_lose)
+    monkeypatch.setattr("paxos_ray.handles.acquisition.Grant", losing)
     with pytest.raises(NotHeld):
         island.lock("x").acquire(on_lost=lambda: None)
 

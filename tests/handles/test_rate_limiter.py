@@ -182,9 +182,9 @@ def test_a_grant_that_arrives_after_its_session_ended_is_not_used() -> None:
             return super().write(operation, *arguments)
 
     island: Any = Slow(
-        ("acquire", (True, 1, None)),
+        ("await_offer", (True, 1, None)),
         ("claim", "gone"),
-        ("acquire", (True, 2, None)),
+        ("await_offer", (True, 2, None)),
         ("report", None),  # never answered
     )
     RateLimiter(island, "x").acquire()

@@ -30,12 +30,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 569, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 421, "client.client coordinator durable.host handles"),
+    "launching program": Process("island.launch", 573, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 424, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 211, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        608,
+        613,
         "citizen coordinator durable.host.host island storage",
     ),
 }

@@ -17,7 +17,15 @@ import paxos_ray
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.durable.source.pieces import SourceFiles
-from paxos_ray.machines import LEVEL, STANDARD, Replica, encode_pass, encode_raise, value_of
+from paxos_ray.machines import (
+    LEVEL,
+    STANDARD,
+    Replica,
+    encode_close,
+    encode_pass,
+    encode_raise,
+    value_of,
+)
 from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.actors.schema.cron_rows import pack_times
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, alias_of
@@ -107,6 +115,33 @@ def standard(shop: Shop) -> None:
     shop.send(("visits", "increment", (5,)))
     for machine in STANDARD:
         shop.send(*((machine.kind, f"{machine.kind}.{c[0]}", c[1:]) for c in TWICE[machine.kind]))
+
+
+def kept_leases(shop: Shop) -> None:
+    """Keep a lease alive in each object that has leases. Some have outlasted their session."""
+    for name, caller in (("held", shop), ("left", Shop(shop.log))):
+        caller.send(
+            (f"{name} lock", "lock.acquire", ()),
+            (f"{name} permit", "semaphore.acquire", ()),
+            (f"{name} term", "election.campaign", ()),
+            (f"{name} item", "queue.put", ("job",)),
+            (f"{name} item", "queue.take", ()),
+        )
+        kinds = {"lock": "lock", "permit": "semaphore", "term": "election", "item": "queue"}
+        caller.send(*((f"{name} {n}", f"{kind}.keep_alive", (1, 50)) for n, kind in kinds.items()))
+    shop.log.append(encode_close(caller.session))
+
+
+def offers(shop: Shop) -> None:
+    """Have waiters that can be passed over: one that was, one with an offer and one without."""
+    shop.send(("jobs", "queue.await_offer", (1,)), ("jobs", "queue.put", ("job",)))
+    shop.log.append(encode_pass(), shop.replica.last_stamp + 1)
+    shop.send(("jobs", "queue.take", ()), *[("jobs", "queue.await_offer", (50,))] * 2)
+    shop.send(("jobs", "queue.put", ("job",)))
+    shop.send(("api", "rate_limiter.configure", (1, 60)), ("api", "rate_limiter.acquire", ()))
+    shop.send(
+        *[("api", "rate_limiter.await_offer", (50,))] * 2, ("api", "rate_limiter.cancel", (1,))
+    )
 
 
 def timers(shop: Shop) -> None:
@@ -590,6 +625,8 @@ def main() -> None:
         erased_work,
         signal_backlogs,
         replies,
+        kept_leases,
+        offers,
     ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))

@@ -11,12 +11,16 @@ from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard import roles
-from paxos_ray.machines.standard.base import BySession, Standard, ending_limit
-from paxos_ray.machines.standard.method_spec import change
-from paxos_ray.machines.values.argument_kinds import NATURAL
+from paxos_ray.machines.standard.base import BySession, Standard, ending_limit, natural
+from paxos_ray.machines.standard.method_spec import change, since
+from paxos_ray.machines.values.argument_kinds import NATURAL, POSITIVE
+from paxos_ray.machines.values.checks import Duration
 
 CANCELLED, GRANTED, GONE, WAITING = "cancelled", "granted", "gone", "waiting"
 """The states of a request, which are also the results of `cancel`."""
+
+NO_SESSION = (0, 0)
+"""The owner of a lease that has outlasted its session. No session has this name."""
 
 
 class LeasedObject(Standard):
@@ -25,7 +29,7 @@ class LeasedObject(Standard):
     A number belongs to a session and may have a lease.
     """
 
-    __slots__ = ("_last", "_leases", "_owned", "held", "waiting")
+    __slots__ = ("_kept_alive", "_last", "_leases", "_owned", "held", "waiting")
 
     _granted: ClassVar[str] = GRANTED
     _number_noun: ClassVar[str] = "number"  # what error messages call a number
@@ -37,6 +41,8 @@ class LeasedObject(Standard):
         self.waiting: Pages[int, Any] = Pages()
         self._leases: Pages[tuple[int, int], None] = Pages()  # (expiration stamp, number)
         self._owned = BySession()
+        # The lengths of the leases that are kept alive. There may be a huge number of locks.
+        self._kept_alive: dict[int, int] | None = None
 
     def end(self, context: Context, number: int, why: str) -> None:
         """End the grant with this number, or remove its request from the wait queue."""
@@ -45,6 +51,27 @@ class LeasedObject(Standard):
     def serve(self, context: Context) -> None:
         """Grant waiting requests in order, as far as possible."""
         raise NotImplementedError
+
+    def renew(self, context: Context, number: int, lease_ms: Duration | None, /) -> int | None:
+        """Renew the caller's lease, and return the stamp at which it expires."""
+        raise NotImplementedError
+
+    def reassign(self, number: int, session: tuple[int, ...], expires: int) -> None:
+        """Replace a grant's session and expiration stamp in `held`."""
+        raise NotImplementedError
+
+    @since(Feature.KEPT_LEASES)
+    @change(roles.RENEW, number=NATURAL, lease_ms=POSITIVE)
+    def keep_alive(self, context: Context, number: int, lease_ms: int) -> int | None:
+        """Renew a lease, and let it run its full length even if the session ends first.
+
+        Work that the holder started may outlive its process, so a confirmed exit must not admit
+        the next holder early.
+        """
+        expires = self.renew(context, number, lease_ms)
+        self._kept_alive = self._kept_alive or {}
+        self._kept_alive[number] = lease_ms
+        return expires
 
     @change(roles.CANCEL, ticket=NATURAL)
     def cancel(self, context: Context, ticket: int) -> str:
@@ -75,7 +102,10 @@ class LeasedObject(Standard):
     def session_ended(self, session: Position, context: Context) -> bool:
         """End a session's requests and serve the remaining ones. See `Standard.owned`."""
         for number in self._owned.ending(session, context):
-            self.end(context, number, "ended")
+            if self._kept_alive and number in self._kept_alive:
+                self._outlast_session(context, number, self._kept_alive.pop(number))
+            else:
+                self.end(context, number, "ended")
         has_more = session in self._owned
         if not (has_more and context.level >= Feature.END_BEFORE_SERVING):
             self.serve(context)
@@ -92,6 +122,25 @@ class LeasedObject(Standard):
         for (_, number), _ in expired:
             self.end(context, number, "expired")
         self.serve(context)
+
+    def _outlast_session(self, context: Context, number: int, lease_ms: int) -> None:
+        session, _, expires, *_ = self.held[number]
+        self._end_lease(number, expires)
+        latest = context.stamp + lease_ms  # a plain renewal may have extended or removed the lease
+        expires = latest if expires is None else min(expires, latest)
+        self._lease(number, expires)
+        self.reassign(number, NO_SESSION, expires)
+        self._owned.remove(session, number)
+        self._owned.add(NO_SESSION, number)
+
+    def _forget_grant(self, number: int, expires: int | None) -> None:
+        self._end_lease(number, expires)
+        if self._kept_alive:
+            self._kept_alive.pop(number, None)
+
+    def _load_kept_alive(self, lengths: Any) -> None:
+        assert all(number in self.held for number in lengths)
+        self._kept_alive = {number: natural(ms) for number, ms in lengths.items()} or None
 
     def _lease(self, number: int, expires: int | None) -> None:
         """Start a lease, unless `expires` is None."""

@@ -5,7 +5,8 @@
    numerical order, so a later grant has a higher token.
 2. The wait queue is served strictly in order: no request overtakes the first one.
 3. A grant lasts until it is released, its session ends or its lease expires. A lease starts with
-   the grant and lasts while stamps (log time) are below its expiration stamp.
+   the grant and lasts while stamps (log time) are below its expiration stamp. A lease that is kept
+   alive outlasts its session.
 4. A number belongs to the session that requested it. Other sessions cannot release, renew or cancel
    it.
 """
@@ -128,6 +129,10 @@ class Grants(LeasedObject):
         self.held[token] = grant._replace(expires=expires)
         return expires
 
+    def reassign(self, number: int, session: tuple[int, ...], expires: int) -> None:
+        """See `LeasedObject.reassign`."""
+        self.held[number] = self.held[number]._replace(session=session, expires=expires)
+
     def serve(self, context: Context) -> None:
         """Grant waiting requests in order, while their permits are free."""
         while self.waiting:
@@ -170,16 +175,17 @@ class Grants(LeasedObject):
     line = wait_queue  # its name in earlier releases
 
     def snapshot(self) -> Any:
-        """Return the limit, the last number, the grants and the wait queue."""
+        """Return the limit, the last number, the grants, the wait queue and any kept leases."""
         held = {number: tuple(grant) for number, grant in self.held.items()}
         waiting = {}
         if self.waiting:  # there may be a huge number of locks, and most have no waiters
             waiting = {number: tuple(waiter) for number, waiter in self.waiting.items()}
-        return self._limit, self._last, held, waiting
+        kept_alive = (self._kept_alive.copy(),) if self._kept_alive else ()
+        return self._limit, self._last, held, waiting, *kept_alive
 
     def load(self, snapshot: Any) -> None:
         """Populate a new object from `snapshot`. A malformed snapshot may raise any exception."""
-        limit, last, held, waiting = snapshot
+        limit, last, held, waiting, kept_alive = (*snapshot, {}) if len(snapshot) == 4 else snapshot
         self._limit, self._last = natural(limit), natural(last)
         for number, (session, permits, expires, label) in held.items():
             expires = None if expires is None else natural(expires)
@@ -195,6 +201,8 @@ class Grants(LeasedObject):
         for number, request in requests.items():
             assert number <= self._last and is_plain(request.label)
             self._owned.add(request.session, number)
+        if kept_alive:
+            self._load_kept_alive(kept_alive)
         assert self._has_many_permits or (self._limit == 1 and self._used <= 1)
 
     def mine(self, context: Context, number: int) -> Grant:
@@ -223,7 +231,7 @@ class Grants(LeasedObject):
         if number in self.held:
             ended = grant = self.held.pop(number)
             self._used -= grant.permits
-            self._end_lease(number, grant.expires)
+            self._forget_grant(number, grant.expires)
         else:
             ended = self.waiting.pop(number)
         self._owned.remove(ended.session, number)

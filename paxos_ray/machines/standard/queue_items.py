@@ -379,8 +379,10 @@ class Items(LeasedObject, Generic[V]):
     def snapshot(self) -> Any:
         """Return the limit, the last number and ID, the items, the deliveries and the waiters."""
         delayed = {"later": [*self._delayed]} if self._delayed else {}
+        kept_alive = {"kept alive": self._kept_alive.copy()} if self._kept_alive else {}
         return {
             **delayed,
+            **kept_alive,
             "configured": self._configured,
             "limit": self._limit,
             "last": (self._last, self._last_item),
@@ -415,6 +417,7 @@ class Items(LeasedObject, Generic[V]):
                 assert natural(number) <= self._last
                 self.waiting[number] = session_of(session), lease_ms
                 self._owned.add(self.waiting[number][0], number)
+        self._load_kept_alive(snapshot.get("kept alive", {}))
         assert len(self._taken_items) == len(self.held)
         assert not (self._ready and self.waiting)
 
@@ -479,6 +482,11 @@ class Items(LeasedObject, Generic[V]):
         state = "has ended" if number <= self._last else "never existed"
         raise NotHeld(f"delivery {describe_number(number)} {state}")
 
+    def reassign(self, number: int, session: tuple[int, ...], expires: int) -> None:
+        """See `LeasedObject.reassign`."""
+        _, id, _ = self.held[number]
+        self.held[number] = session, id, expires
+
     def serve(self, context: Context) -> None:
         """Deliver ready items to waiting requests, in order."""
         while self.waiting and self._ready:
@@ -504,7 +512,7 @@ class Items(LeasedObject, Generic[V]):
     def _end_delivery(self, number: int) -> int:
         """End a delivery and return its item's ID, leaving the item unchanged."""
         session, id, expires = self.held.pop(number)
-        self._end_lease(number, expires)
+        self._forget_grant(number, expires)
         self._owned.remove(session, number)
         return id
 

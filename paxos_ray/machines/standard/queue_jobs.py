@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -13,6 +13,7 @@ from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import first, natural, stamp_after
 from paxos_ray.machines.standard.leases import GONE
 from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.offers import PASSED, Offers, earliest
 from paxos_ray.machines.standard.queue_items import (
     ADJUST,
     PRODUCE,
@@ -43,6 +44,8 @@ DEAD, REMOVED = "dead", "removed"
 DeadItem = tuple[Any, int, int, Any]
 """A dead item: `(value, priority, attempts, reason)`."""
 
+_CONFIRM = replace(roles.CANCEL, ends=Ends.NOTHING)
+
 
 class Jobs(Items[V]):
     """Adds delays, retries and dead letters to the queue.
@@ -55,13 +58,15 @@ class Jobs(Items[V]):
     `("removed", id)`.
     """
 
-    __slots__ = ("_attempts", "_dead", "_unconfirmed")
+    __slots__ = ("_attempts", "_dead", "_last_passed", "_offers", "_unconfirmed")
 
     def __init__(self) -> None:
         super().__init__()
         self._attempts: int | None = None
         self._dead: dict[int, DeadItem] = {}  # in the order in which they died
         self._unconfirmed: dict[int, None] = {}  # tickets and deliveries from `claim`, in order
+        self._offers = Offers()
+        self._last_passed = 0  # the highest number when a waiter was last passed over
 
     # -- putting and returning ----------------------------------------------------------------
 
@@ -231,7 +236,7 @@ class Jobs(Items[V]):
         return taken, number, item
 
     @since(Feature.QUEUE_CONFIRM)
-    @change(replace(roles.CANCEL, ends=Ends.NOTHING), ticket=NATURAL)
+    @change(_CONFIRM, ticket=NATURAL)
     def confirm(self, context: Context, ticket: int) -> str:
         """End the wait for a `claim`, like `cancel`.
 
@@ -240,7 +245,47 @@ class Jobs(Items[V]):
         """
         state = self.cancel(context, ticket)
         self._unconfirmed.pop(ticket, None)
+        self._offers.forget(ticket)
         return state
+
+    @since(Feature.LAPSING_OFFERS)
+    @change(roles.REQUEST, claim_ms=POSITIVE, lease_ms=maybe(POSITIVE))
+    def await_offer(
+        self, context: Context, claim_ms: int, lease_ms: Duration | None = None
+    ) -> tuple[bool, int | None, tuple[int, V, int, int] | None]:
+        """Claim an item. The request is passed over unless its offer is confirmed in `claim_ms`."""
+        taken, number, item = self.claim(context, lease_ms)
+        if not taken and number is not None:
+            self._offers.expect(number, claim_ms)
+        return taken, number, item
+
+    @since(Feature.LAPSING_OFFERS)
+    @change(_CONFIRM, ticket=NATURAL)
+    def confirm_offer(self, context: Context, ticket: int) -> str:
+        """Confirm a delivery, or return `"passed"` if the request may have been passed over."""
+        state = self.confirm(context, ticket)
+        return PASSED if state == GONE and ticket <= self._last_passed else state
+
+    def due(self) -> int | None:
+        """See `Items.due`. An offer may lapse earlier."""
+        return earliest(super().due(), self._offers.due()) if self._offers else super().due()
+
+    def tick(self, context: Context) -> None:
+        """Pass over the waiters whose offers have lapsed. See `Items.tick`."""
+        for ticket in self._offers.take_lapsed(context.stamp, self._siblings):
+            self._last_passed = self._last
+            self.end(context, ticket, PASSED)
+        super().tick(context)
+
+    def _siblings(self, delivery: int) -> Iterable[int]:
+        session, *_ = self.held.get(delivery) or self.waiting[delivery]
+        return self._owned.of(session)
+
+    def _deliver(
+        self, number: int, session: tuple[int, ...], lease_ms: int | None, stamp: int
+    ) -> tuple[int, Any, int, int]:
+        self._offers.make(number, stamp)
+        return super()._deliver(number, session, lease_ms, stamp)
 
     # -- items that fail ----------------------------------------------------------------------
 
@@ -333,6 +378,10 @@ class Jobs(Items[V]):
             optional["dead"] = self._dead.copy()
         if self._unconfirmed:
             optional["unconfirmed"] = [*self._unconfirmed]
+        if self._offers:
+            optional["offers"] = self._offers.snapshot()
+        if self._last_passed:
+            optional["passed"] = self._last_passed
         return {**super().snapshot(), **optional}
 
     def load(self, snapshot: Any) -> None:
@@ -347,11 +396,14 @@ class Jobs(Items[V]):
         for number in snapshot.get("unconfirmed", ()):
             assert natural(number) in self.held or number in self.waiting
             self._unconfirmed[number] = None
+        self._offers.load(snapshot.get("offers", {}), self._unconfirmed.__contains__)
+        self._last_passed = natural(snapshot.get("passed", 0))
 
     # -- internals ----------------------------------------------------------------------------
 
     def end(self, context: Context, number: int, why: str) -> None:
         """See `LeasedObject.end`."""
+        self._offers.forget(number)
         if number in self._unconfirmed and number in self.held:
             context.publish((why, number), number)
             self._undo_delivery(context, number)
@@ -361,6 +413,7 @@ class Jobs(Items[V]):
 
     def _end_delivery(self, number: int) -> int:
         self._unconfirmed.pop(number, None)
+        self._offers.forget(number)
         return super()._end_delivery(number)
 
     def _undo_delivery(self, context: Context, delivery: int) -> None:

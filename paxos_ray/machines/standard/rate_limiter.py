@@ -6,7 +6,7 @@ therefore goes through these stages:
 
 1. *Waiting.* Each key's requests are served strictly in order.
 2. *Offered.* The amount is reserved, but the caller must `claim` it first. It may have died in the
-   wait queue, so the amount is returned if the session ends.
+   wait queue, so the amount is returned if the session ends or the offer lapses (see `offers`).
 3. *Claimed.* The caller may have received the grant, so the amount stays reserved for as long as it
    takes to find out. A request that does not have to wait starts here.
 4. *Used.* The caller reported that it received the grant, or its session ended. The amount counts
@@ -15,7 +15,7 @@ therefore goes through these stages:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import islice
 from math import ceil
@@ -38,6 +38,8 @@ from paxos_ray.machines.standard.base import (
 )
 from paxos_ray.machines.standard.leases import CANCELLED, GONE, GRANTED, WAITING
 from paxos_ray.machines.standard.method_spec import change, query
+from paxos_ray.machines.standard.method_spec import since as since_level
+from paxos_ray.machines.standard.offers import PASSED, Offers, earliest
 from paxos_ray.machines.standard.rate_clock import (
     MAX_PERIOD_S,
     MIN_PERIOD_S,
@@ -85,12 +87,13 @@ class RateLimiter(Standard):
     """A quota that refills over time, with a separate allowance and wait queue for each key.
 
     Publishes `(event, ticket)`, keyed by the ticket, when a request leaves the wait queue. `event`
-    is `granted`, `cancelled` or `ended` (for a session). `("resized", rate, period_s)` has no key.
+    is `granted`, `cancelled`, `passed` or `ended` (for a session). `("resized", rate, period_s)`
+    has no key.
     """
 
     __slots__ = (
         *("_by_time", "_clock", "_last", "_owned", "_period_ms", "_queues", "_rate", "_requests"),
-        *("_usage", "_uses"),
+        *("_offers", "_usage", "_uses"),
     )
 
     kind = "rate_limiter"
@@ -103,6 +106,7 @@ class RateLimiter(Standard):
         self._clock = RateClock()
         self._requests: Pages[int, Fields] = Pages()  # plain `Request`s by ticket
         self._uses: Pages[tuple[str, int], Fields] = Pages()  # `(amount,)` by key and clock time
+        self._offers = Offers()
         # The rest are indexes, which snapshots omit.
         self._usage: Pages[str, Usage] = Pages()
         self._queues: Pages[tuple[str, int], None] = Pages()  # (key, ticket)
@@ -190,6 +194,17 @@ class RateLimiter(Standard):
         self._add(self._last, Request(tuple(context.session), key, amount, stage))
         return is_granted, self._last, None
 
+    @since_level(Feature.LAPSING_OFFERS)
+    @change(roles.MANAGE, claim_ms=POSITIVE, amount=POSITIVE, key=TEXT)
+    def await_offer(
+        self, context: Context, claim_ms: int, amount: int = 1, key: str = ""
+    ) -> tuple[bool, int | None, int | None]:
+        """Request an amount. The request is passed over unless it claims within `claim_ms`."""
+        is_granted, ticket, delay_ms = self.acquire(context, amount, key)
+        if not is_granted and ticket is not None:
+            self._offers.expect(ticket, claim_ms)
+        return is_granted, ticket, delay_ms
+
     @change(roles.MANAGE, amount=POSITIVE, key=TEXT)
     def estimate(self, context: Context, amount: int, key: str) -> int:
         """Return the earliest time at which a new request could be granted, in ms from now.
@@ -220,6 +235,7 @@ class RateLimiter(Standard):
         if request is None or request.stage == WAITING:
             return self.cancel(context, ticket)
         self._requests[ticket] = tuple(request._replace(stage=CLAIMED))
+        self._offers.forget(ticket)
         return GRANTED
 
     @change(roles.USE, ticket=NATURAL)
@@ -315,27 +331,31 @@ class RateLimiter(Standard):
         self._clock = self._clock.after_jump(jump_ms, stamp)
 
     def due(self) -> int | None:
-        """Return the stamp at which the oldest use stops counting, or None."""
+        """Return the stamp at which the oldest use stops counting or an offer lapses, or None."""
         if not self._by_time:
-            return None
+            return self._offers.due()
         (time_ms, _), _ = self._by_time.first()
-        return self._clock.stamp_at(time_ms + self._lifetime_ms)
+        return earliest(self._clock.stamp_at(time_ms + self._lifetime_ms), self._offers.due())
 
     def tick(self, context: Context) -> None:
-        """Forget the uses that are older than the period, and serve their keys."""
+        """End lapsed offers and the uses older than the period, and serve their keys."""
+        passed = self._offers.take_lapsed(context.stamp, self._siblings)
+        for key in dict.fromkeys([self._end(context, ticket, PASSED).key for ticket in passed]):
+            self._serve(context, key)
         end = self._clock.time_at(context.stamp) - self._lifetime_ms + 1, ""
         for (time_ms, key), _ in list(islice(self._by_time.items(None, end), MAX_ENDED_PER_ENTRY)):
             self._remove_use(key, time_ms)
             self._serve(context, key)
 
     def snapshot(self) -> Any:
-        """Return the rate, the period, the last ticket, the clock, the requests and the uses."""
+        """Return the rate, period, last ticket, clock, requests, uses and any offers."""
         head = self._rate, self._period_ms, self._last, tuple(self._clock)
-        return *head, Frozen(self._requests), Frozen(self._uses)
+        offers = (self._offers.snapshot(),) if self._offers else ()
+        return *head, Frozen(self._requests), Frozen(self._uses), *offers
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
-        rate, period_ms, last, clock, requests, uses = snapshot
+        rate, period_ms, last, clock, requests, uses, *offers = snapshot
         self._rate = natural(rate)
         self._period_ms = natural(period_ms)
         self._last = natural(last)
@@ -347,6 +367,9 @@ class RateLimiter(Standard):
         for (key, time_ms), (amount,) in load_rows(uses, 1).items():
             assert type(key) is str
             self._add_use(key, natural(time_ms), natural(amount))
+        if offers:
+            (terms,) = offers
+            self._offers.load(terms, self._requests.__contains__)
 
     @property
     def _lifetime_ms(self) -> int:
@@ -362,7 +385,11 @@ class RateLimiter(Standard):
             del self._queues[key, ticket]
             self._requests[ticket] = tuple(request._replace(stage=OFFERED))
             self._count(key, counted=request.amount, waiting=-request.amount)
+            self._offers.make(ticket, context.stamp)
             context.publish((GRANTED, ticket), ticket)
+
+    def _siblings(self, ticket: int) -> Iterable[int]:
+        return self._owned.of(self._request(ticket).session)
 
     def _waiting_for(self, key: str) -> Iterator[int]:
         return (ticket for (_, ticket), _ in self._queues.items((key, 0), (key, maxsize)))
@@ -387,6 +414,7 @@ class RateLimiter(Standard):
         """Remove a request, which then no longer counts."""
         request = Request._make(self._requests.pop(ticket))
         self._owned.remove(request.session, ticket)
+        self._offers.forget(ticket)
         if request.stage == WAITING:
             del self._queues[request.key, ticket]
             self._count(request.key, waiting=-request.amount)

@@ -46,7 +46,7 @@ class Action(Enum):
     END_WAIT = auto()
     """Ends the wait of the session's ticket that is its first argument.
 
-    Returns `"cancelled"`, `"gone"`, or anything else if the session now holds the grant.
+    Returns `"cancelled"`, `"passed"`, `"gone"`, or anything else if the grant is now held.
     """
 
 

@@ -43,6 +43,7 @@ def _flat(call: tuple[Any, ...]) -> tuple[Any, ...]:
 _puts = (spans, st.booleans())
 _grant = {
     "renew": (numbers, _some(spans)),
+    "keep_alive": (numbers, st.integers(1, 40), _some()),
     "cancel": (numbers, _some()),
 }
 _own = {"release": (numbers, _some()), "revoke": (numbers, _some()), **_grant}

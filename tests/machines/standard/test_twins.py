@@ -85,7 +85,8 @@ def test_a_version_returned_by_a_transaction_is_never_used_again() -> None:
 
 @pytest.mark.parametrize("machine", KINDS, ids=lambda machine: machine.kind)
 def test_all_methods_are_tested(machine: type[Standard]) -> None:
-    assert set(CHANGES[machine.kind]) == set(machine.changes)
+    offers = {"await_offer", "confirm_offer"}  # see `test_offers`
+    assert set(CHANGES[machine.kind]) == set(machine.changes) - offers
     unmodelled = {"page"} if machine is Map else set()  # it counts bytes: see `test_paging`
     assert set(QUERIES[machine.kind]) == set(machine.queries) - unmodelled == READS[machine.kind]
 

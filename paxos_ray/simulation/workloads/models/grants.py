@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple, TypeVar
 
 from typing_extensions import override
 
@@ -18,6 +19,8 @@ from paxos_ray.simulation.workloads.models.model import (
     with_defaults,
 )
 
+Holder = TypeVar("Holder", bound=Any)
+
 
 class PermitRequest(NamedTuple):
     """A request for permits.
@@ -32,6 +35,7 @@ class PermitRequest(NamedTuple):
     lease_ms: int | None
     label: Any
     expires: int | None = None
+    kept_ms: int | None = None  # the lease that outlasts the session
 
 
 class GrantsState(NamedTuple):
@@ -67,7 +71,7 @@ class GrantsModel(ObjectModel):
         context, *rest = arguments
         match method, rest:
             case "session_ended", []:
-                held = tuple(h for h in state.held if h.session != context.session)
+                held = tuple(outlasting(state.held, context))
                 wait_queue = tuple(w for w in state.wait_queue if w.session != context.session)
                 return grant_waiting(
                     state._replace(held=held, wait_queue=wait_queue), context
@@ -85,7 +89,7 @@ class GrantsModel(ObjectModel):
             case "campaign", _:
                 value, lease_ms = with_defaults(rest, None, None)
                 return request_permits(state, context, 1, lease_ms, True, value)
-            case (("release" | "resign" | "proclaim" | "renew"), [number, *_]) if (
+            case (("release" | "resign" | "proclaim" | "renew" | "keep_alive"), [number, *_]) if (
                 not is_held_by_caller(state, context, number)
             ):
                 return state, NOT_HELD
@@ -96,6 +100,11 @@ class GrantsModel(ObjectModel):
                 return state._replace(held=held), None
             case "renew", [number, *lease]:
                 return renew(state, context, number, *lease)
+            case "keep_alive", [number, lease_ms]:
+                kept = (
+                    h._replace(kept_ms=lease_ms) if h.number == number else h for h in state.held
+                )
+                return renew(state._replace(held=tuple(kept)), context, number, lease_ms)
             case "cancel", [number]:
                 return self._cancel(state, context, number)
             case "revoke", [number]:
@@ -151,6 +160,17 @@ class GrantsModel(ObjectModel):
             case "holders", []:
                 return [(h.number, h.label, h.permits, h.expires, h.session) for h in state.held]
         raise InvalidHistory(f"a {self.kind} has no {method}{tuple(rest)!r}")
+
+
+def outlasting(holders: Iterable[Holder], context: CallContext) -> Iterator[Holder]:
+    """Yield the holders that remain when the caller's session ends."""
+    for holder in holders:
+        if holder.session != context.session:
+            yield holder
+        elif holder.kept_ms is not None:
+            latest = context.stamp + holder.kept_ms
+            expires = min(latest, holder.expires or latest)
+            yield holder._replace(session=(0, 0), expires=expires, kept_ms=None)
 
 
 def free(state: GrantsState) -> int:

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from typing_extensions import override
 
 from paxos_ray.simulation.histories.history import InvalidHistory
+from paxos_ray.simulation.workloads.models.grants import outlasting
 from paxos_ray.simulation.workloads.models.model import (
     CONFIGURED_OTHERWISE,
     INVALID,
@@ -53,6 +54,7 @@ class Taker(NamedTuple):
     expires: int | None
     item: int | None  # None while it waits
     confirmed: bool = True  # whether the delivery counts as an attempt if it ends by itself
+    kept_ms: int | None = None  # the lease that outlasts the session
 
 
 class ResultRequest(NamedTuple):
@@ -111,7 +113,9 @@ def _change(
 ) -> tuple[QueueState, Any]:
     match method, rest:
         case "session_ended", []:
-            state = _end(state, [t for t in state.takers if t.session == context.session])
+            ending = [t for t in state.takers if t.session == context.session and not t.kept_ms]
+            state = _end(state, ending)
+            state = state._replace(takers=tuple(outlasting(state.takers, context)))
             requests = tuple(r for r in state.requests if r.session != context.session)
             return state._replace(requests=requests), None
         case "over", [keys]:
@@ -257,9 +261,11 @@ def _finish(
             due = stamp_after(context.stamp, delay_ms or None)
             retried = item._replace(taker=None, delayed=bool(delay_ms), due=due)
             return _with(without, retried), None
-        case "renew", [_, *lease]:
+        case (("renew" | "keep_alive"), [_, *lease]):
             expires = stamp_after(context.stamp, lease[0] if lease else None)
             renewed = takers[0]._replace(expires=expires)
+            if method == "keep_alive":
+                renewed = renewed._replace(kept_ms=lease[0])
             after = tuple(renewed if t.number == number else t for t in state.takers)
             return state._replace(takers=after), expires
     raise InvalidHistory(f"a queue has no {method}{tuple(rest)!r}")

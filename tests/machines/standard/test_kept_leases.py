@@ -1,0 +1,89 @@
+"""A lease that is kept alive outlasts its session, on a log whose stamps the tests choose."""
+
+import pytest
+
+from paxos_ray import NotHeld, UnknownMethod
+from paxos_ray.machines import LEVEL, encode_close, encode_pass, encode_raise, value_of
+from paxos_ray.machines.level import Feature
+from tests.machines.shop import Shop
+
+REQUESTS = {"lock": "acquire", "semaphore": "acquire", "election": "campaign", "queue": "take"}
+RELEASES = {"lock": "release", "semaphore": "release", "election": "resign", "queue": "release"}
+
+
+class Caller(Shop):
+    """A session that uses the object `x`."""
+
+    def __init__(self, log, kind):
+        super().__init__(log)
+        self.kind = kind
+
+    def change(self, method, *arguments):
+        return value_of(*self.send(("x", f"{self.kind}.{method}", arguments)))
+
+    def holds_at(self, stamp):
+        """Advance to a stamp, and return which of the first two requests hold the object."""
+        self.log.append(encode_pass(), stamp)
+        self.twin()
+        states = {n: self.replica.query("x", f"{self.kind}.state", (n,))[0] for n in (1, 2)}
+        return [n for n, state in states.items() if state not in ("waiting", "gone")]
+
+
+@pytest.fixture(params=REQUESTS)
+def holder(request, log):
+    """A holder with number 1, behind which another session waits with number 2."""
+    log.append(encode_raise(LEVEL, ()))
+    holder, waiter = Caller(log, request.param), Caller(log, request.param)
+    if request.param == "queue":
+        holder.change("put", "job")
+    for caller in (holder, waiter):
+        caller.change(REQUESTS[request.param])
+    return holder
+
+
+def test_a_closed_session_keeps_its_grant_until_the_lease_ends(holder, log):
+    holder.change("keep_alive", 1, 500)
+    log.append(encode_close(holder.session), 100)
+    assert holder.replica.due() == 500
+    assert holder.holds_at(499) == [1]
+    assert holder.holds_at(500) == [2]
+
+
+def test_an_ordinary_lease_still_ends_with_its_session(holder, log):
+    holder.change("renew", 1, 500)
+    log.append(encode_close(holder.session), 100)
+    assert holder.holds_at(100) == [2]
+
+
+@pytest.mark.parametrize("lease_ms", [None, 10**9])
+def test_a_plain_renewal_cannot_make_a_dead_holder_last_longer(holder, log, lease_ms):
+    holder.change("keep_alive", 1, 500)
+    holder.change("renew", 1, lease_ms)
+    log.append(encode_close(holder.session), 100)
+    assert holder.holds_at(599) == [1]
+    assert holder.holds_at(600) == [2]
+
+
+def test_a_release_is_immediate_and_leaves_nothing_behind(holder):
+    holder.change("keep_alive", 1, 500)
+    holder.change(RELEASES[holder.kind], 1)
+    assert holder.holds_at(0) == [2]
+    assert not holder.replica._objects._machines["x"]._kept_alive
+
+
+def test_only_the_holder_keeps_a_lease_alive(holder, log):
+    holder.change("keep_alive", 1, 500)
+    log.append(encode_close(holder.session), 100)
+    for number in (1, 2, 3):
+        with pytest.raises(NotHeld):
+            Caller(log, holder.kind).change("keep_alive", number, 500)
+
+
+def test_the_previous_level_rejects_it_as_the_previous_release_does(log):
+    log.append(encode_raise(Feature.KEPT_LEASES - 1, ()))
+    caller = Caller(log, "lock")
+    caller.change("acquire")
+    with pytest.raises(
+        UnknownMethod, match=r"a lock has no method 'lock\.keep_alive' that changes"
+    ):
+        caller.change("keep_alive", 1, 500)
