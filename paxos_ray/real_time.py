@@ -23,6 +23,9 @@ _CLOCK_ID: int = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
 monotonic: Callable[[], float] = partial(time.clock_gettime, _CLOCK_ID)
 """Return the value that an unpatched `time.monotonic` would, in seconds."""
 
+wall_time: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_REALTIME)
+"""Like `monotonic`, for `time.time`. It can jump, but also advances while the machine sleeps."""
+
 
 def unfreeze(loop: AbstractEventLoop) -> AbstractEventLoop:
     """Make a new event loop's timers use the real clock, as uvloop's do, and return the loop."""

@@ -148,7 +148,7 @@ class Client(IslandClient):
         """When the coordinator last responded, in monotonic time."""
         self.core = self
         """The original client, even in the copies that `reference_for_task` returns."""
-        self._calls = LeaderCalls(self.flow_control.leave)
+        self._calls = LeaderCalls(self.flow_control.leave, wall_clock=real_time.wall_time)
         self._calls.aligns_keepalives = subscriptions is not None
         # A subclass can replace these two to postpone calls.
         self._writes = self._calls.waiting
@@ -314,6 +314,10 @@ class Client(IslandClient):
             self._writes.append((operation, response))
             self._wake.from_loop()
         return True
+
+    def check_doubted_session(self) -> None:
+        """Send a keepalive from the event loop. See `ClientSession.trusted_until`."""
+        self._wake.from_loop()
 
     def _fail_closed(self, response: Response[Any]) -> None:
         error = self.closed_by

@@ -1,7 +1,7 @@
 """Tracks a client's calls to the leader.
 
 This covers the session, pending operations and queries, and when to resend them. The module does no
-I/O and never reads a clock. `Client` makes the calls on Ray, and the simulator makes them in
+I/O and has no clock of its own. `Client` makes the calls on Ray, and the simulator makes them in
 simulated time.
 """
 
@@ -38,6 +38,9 @@ READ: Final = calls.read.name
 
 KEEPALIVES = 4
 """How many keepalives an idle client sends per session lifetime."""
+
+TRUSTED_FRACTION = 0.75
+"""For how much of its lifetime a session counts as open after it was last renewed."""
 
 CALL_TIMEOUT_S = 20.0
 """How long to wait for a response before retrying a call with twice the timeout.
@@ -93,6 +96,7 @@ class LeaderCall:
     queries: Sequence[PendingOperation] = ()
     inquiry: Inquiry | None = None
     queue: _QueryQueue | None = None  # the queue that the queries came from
+    wall_time: float | None = None  # when a write was sent, unless it checks a doubted session
 
     @property
     def transfer_s(self) -> float:
@@ -137,13 +141,15 @@ class LeaderCalls:
     """All of one client's calls to the leader.
 
     `leave` is called with the total weight and the number of completed calls, before their callers
-    are woken. For `pipeline_at`, see `ClientSession`.
+    are woken. For `pipeline_at`, see `ClientSession`. Without a `wall_clock`, no session is ever
+    doubted.
     """
 
     def __init__(
         self,
         leave: Callable[[int, int], None] = lambda weight, calls: None,
         pipeline_at: int = PIPELINE_AT,
+        wall_clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.session: ClientSession | None = None
         """The current session, or None before the first write and after a session ends."""
@@ -172,6 +178,7 @@ class LeaderCalls:
         self._patience = Patience(CALL_TIMEOUT_S)
         self._leave = leave
         self._pipeline_at = pipeline_at
+        self._wall_clock = wall_clock
 
     def read(self, query: Operation, response: Response[Any]) -> None:
         """Queue a query."""
@@ -195,20 +202,23 @@ class LeaderCalls:
         is_large = (
             self.is_distant and bool(self.waiting) and self.waiting[0][1].weight >= LARGE_BYTES
         )
+        wall_time = self._wall_clock()
+        is_doubted = session and wall_time > session.trusted_until and not session.grants
         if session is None:
             if self.waiting and not self._opening:
                 self._opening = True
                 return LeaderCall(OPEN)
         elif batch := (
             session.repeat()
-            or session.new(self.waiting, overlaps or is_large)
-            or self._keepalive(now)
+            or (None if is_doubted else session.new(self.waiting, overlaps or is_large))
+            or self._keepalive(inf if is_doubted else now)
         ):
             session.in_flight += 1
             self._keepalive_at = now + self._keepalive_s
             if self.aligns_keepalives:
                 self._keepalive_at -= self._keepalive_at % (self._keepalive_s / 2)
-            return LeaderCall(WRITE, session=session, batch=batch)
+            sent_at = None if is_doubted else wall_time
+            return LeaderCall(WRITE, session=session, batch=batch, wall_time=sent_at)
         if self.inquiries:
             return LeaderCall(READ, limit_s=READ_TIMEOUT_S, inquiry=self.inquiries.popleft())
         for queue in (self._short, self._long):
@@ -270,6 +280,7 @@ class LeaderCalls:
         self._keepalive_at = call.began + self._keepalive_s
         self.session = ClientSession(name, self._pipeline_at)
         self.session.lifetime_s = lifetime_ms / 1000
+        self.session.trusted_until = self._wall_clock() + TRUSTED_FRACTION * lifetime_ms / 1000
 
     def answered(self, call: LeaderCall, answer: ClientAnswer) -> None:
         """Handle the response to a write or a read.
@@ -301,6 +312,9 @@ class LeaderCalls:
             session.end(OutcomeUnknown(what))
         elif call.began > session.renewed_at:
             session.renewed_at = call.began
+        # A check counts from its response, or else a slow island would never get another write.
+        trusted_from = call.wall_time or self._wall_clock()
+        session.trusted_until = trusted_from + TRUSTED_FRACTION * session.lifetime_s
         self._leave(*session.dropped())
         deliver_all(answered or ())  # done last, because waiting callers resume immediately
 

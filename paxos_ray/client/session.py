@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Protocol
 
 from paxos_ray.client.encodable import PLACEHOLDER, encodable
@@ -141,6 +142,13 @@ class ClientSession:
         self.is_closing = False  # whether this process has asked the island to end it
         self.lifetime_s = 0.0
         self.renewed_at = 0.0  # when the latest acknowledged call was sent, on the caller's clock
+        self.trusted_until = inf
+        """When the session becomes *doubted*, on the wall clock, which counts a machine's sleep.
+
+        New writes then wait for a keepalive. If the session has expired, they go to the next one
+        instead of raising `OutcomeUnknown`. A session with grants is never doubted, because its
+        writes may depend on what it has lost.
+        """
         self.grants: dict[Hashable, SessionGrant] = {}  # any thread may change it
         self._next = 1
         self._dropped = (0, 0)  # see `dropped`

@@ -17,6 +17,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from paxos_ray import real_time
 from paxos_ray.client import program_waits
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
@@ -204,7 +205,8 @@ class ActorCaller:
 
     def unanswered(self) -> Iterator[Response[Any]]:
         """See `Caller.unanswered`."""
-        return self._calls.unanswered()
+        yield from self._calls.unanswered()
+        yield from (call.response for call in self._queued.copy())
 
     def awaiting_hosts(self) -> Iterator[Response[Any]]:
         """See `PendingCalls.awaiting_hosts`."""
@@ -234,9 +236,13 @@ class ActorCaller:
                 calls.session_ended()
             self._session = client.session
         was_busy = calls.busy
-        queued = self._queued
-        for _ in range(len(queued)):  # other threads may add calls meanwhile
-            calls.add(queued.popleft())
+        queued, session = self._queued, self._session
+        wall_time = real_time.wall_time()
+        if queued and session and wall_time > session.trusted_until and not session.grants:
+            client.check_doubted_session()
+        else:
+            for _ in range(len(queued)):  # other threads may add calls meanwhile
+                calls.add(queued.popleft())
         if not self._will_confirm and (was_busy or calls.busy):
             self._confirm_later()
         due = calls.flush(now, client.link.round_trip_s) or now + CHECK_INTERVAL_S
@@ -246,7 +252,7 @@ class ActorCaller:
         elif now - self._hosted_at >= SUPERVISE_INTERVAL_S:
             self._hosted_at = now
             client.link.hosts.supervise()
-        if calls.has_work and (self._timer is None or due < self._timer_due):
+        if (queued or calls.has_work) and (self._timer is None or due < self._timer_due):
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = self._loop.call_at(due, self._on_timer)
