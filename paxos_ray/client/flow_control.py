@@ -133,7 +133,7 @@ class FlowControl:
                 future.set_result(None)
 
         with self._queued(weight, lambda: loop.call_soon_threadsafe(finish)):
-            await asyncio.wait([future], timeout=patience_s)
+            await blocking.watched(asyncio.wait([future], timeout=patience_s))
 
     @contextlib.contextmanager
     def _queued(self, weight: int, wake: Callable[[], object]) -> Iterator[None]:

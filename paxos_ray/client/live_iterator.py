@@ -131,7 +131,7 @@ class LiveIterator(Generic[T]):
                 try:
                     async with asyncio.timeout(timeout_s):
                         while (item := poll()) is EMPTY:
-                            await event.wait()
+                            await blocking.watched(event.wait())
                             await suspend_daemon_task()
                             event.clear()
                 except TimeoutError:

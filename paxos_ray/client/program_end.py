@@ -80,7 +80,7 @@ def result_of(future: Future[T], limit_s: float | None = None) -> T:
 async def result_of_async(future: Future[T]) -> T:
     """Async version of `result_of`. Cancelling it cancels the future."""
     try:
-        result = await asyncio.wrap_future(future)
+        result = await blocking.watched(asyncio.wrap_future(future))
     except Exception:
         await suspend_daemon_task()
         raise

@@ -179,7 +179,7 @@ class Response(Generic[T], metaclass=_WithAdvice):
             try:
                 if program_waits.is_recording:
                     program_waits.note_response(self, wake)
-                yield from future
+                yield from blocking.watched(future).__await__()
             finally:
                 program_waits.responses.pop(wake, None)
                 self._forget(wake)

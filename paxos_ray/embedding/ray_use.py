@@ -6,6 +6,7 @@ This module never connects to a cluster, and imports Ray only after the program 
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakValueDictionary
@@ -54,6 +55,10 @@ class LinkWithRay(LocalLink):
     def __init__(self, island: str, server: IslandEndpoint, hosts: Hosts) -> None:
         super().__init__(island, server, hosts)
         register_server(island, server)
+        if "RAY_RAYLET_PID" in os.environ and is_ray_connected():  # this may be a Ray task
+            from paxos_ray.transport import task_waits
+
+            task_waits.enable()
 
     @property
     @override

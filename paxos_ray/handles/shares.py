@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Self
 from zlib import crc32
 
+from paxos_ray.client import blocking
 from paxos_ray.client.live_iterator import ANSWER_S, limit_of
 from paxos_ray.handles.map import Map
 from paxos_ray.machines.errors import ConfiguredOtherwise, MachineError, NotHeld, WrongKind
@@ -102,7 +103,7 @@ class Share:
             timeout_s: Maximum time to wait for at least one partition, in seconds. By default,
                 waits forever.
         """
-        return await asyncio.to_thread(self.mine, timeout_s)
+        return await blocking.watched(asyncio.to_thread(self.mine, timeout_s))
 
     def close(self) -> None:
         """Release all partitions. Safe to call more than once."""

@@ -12,6 +12,7 @@ from typing import Any
 
 from typing_extensions import override
 
+from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.interfaces import NoAnswer, RemoteCall, ValueStores
@@ -38,10 +39,8 @@ class LocalCall(RemoteCall):
 
     @override
     def wait(self, timeout_s: float | None = None) -> Any:
-        try:
-            self._future.exception(timeout_s)
-        except TimeoutError:
-            raise NoAnswer from None
+        if not blocking.finishes(self._future, timeout_s):
+            raise NoAnswer
         return self._future.result()
 
 

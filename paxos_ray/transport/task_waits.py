@@ -8,11 +8,15 @@ another worker for the lent CPUs, and that worker's task may wait and lend in tu
 runs out of memory. So the tasks on a node together lend at most as many CPUs as the node has, which
 at most doubles its workers. Each locks its share of a file, which its death unlocks.
 
+A coroutine cannot lend, because `ray.wait` would block its event loop. While one waits, a timer
+wakes the loop in the same short slices, and checks whether other tasks are starved of CPUs.
+
 No wait depends on Ray's head node.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import math
@@ -20,9 +24,10 @@ import operator
 import os
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from itertools import islice
 from pathlib import Path
+from typing import TypeVar
 
 import ray
 
@@ -38,7 +43,9 @@ from paxos_ray.transport.ray_internals import (
     node_cpus,
     waiting_demands,
 )
-from paxos_ray.transport.worker_process import in_worker
+from paxos_ray.transport.worker_process import in_worker, is_fork_of_worker
+
+T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -63,11 +70,23 @@ WARN_AFTER_S = 5.0
 _BYTES_PER_CPU = 10_000  # Ray's resolution for resources
 _MIN_PIECE_BYTES = 500  # each piece costs a system call
 
+_NODE_HAS_LENT_ALL = (
+    "It cannot lend its CPU, because waiting tasks have already lent as many as the node has"
+)
+_IN_COROUTINE = "A coroutine cannot lend its task's CPU, as a blocking call would"
+
+_unwatched = blocking.watched
+
 
 def enable() -> None:
     """Use `TaskWaits` for all waits if this process is a Ray worker."""
-    if blocking.wait is operator.call and in_worker():
-        blocking.wait = TaskWaits().wait
+    if blocking.wait is operator.call and in_worker() and not is_fork_of_worker():
+        waits = TaskWaits()
+        blocking.wait, blocking.watched = waits.wait, waits.watched
+
+
+def _disable() -> None:
+    blocking.wait, blocking.watched = operator.call, _unwatched
 
 
 class TaskWaits:
@@ -76,6 +95,8 @@ class TaskWaits:
     def __init__(self) -> None:
         self._stalled_s = 0.0  # the total duration of the recent waits that timed out
         self._stalled_at = -math.inf  # when the last of them ended
+        self._loop: asyncio.AbstractEventLoop | None = None  # the loop that has the timer
+        self._awaits: dict[object, float] = {}  # when each of that loop's waits began
 
     def wait(self, attempt: blocking.Attempt, timeout_s: float | None) -> bool:
         """See `blocking.wait`."""
@@ -87,15 +108,57 @@ class TaskWaits:
         deadline = Deadline(timeout_s)
         deadline.postpone(began - real_time.monotonic())
         if not _runs_tasks():
-            blocking.wait = operator.call
+            _disable()
             return attempt(deadline.timeout_s())
-        if began - self._stalled_at < LEND_AFTER_S:
-            began -= self._stalled_s
+        began = self._backdated(began)
         if _wait_in_slices(attempt, deadline, began):
             return True
+        self._note_stall(began)
+        return False
+
+    def watched(self, work: Awaitable[T]) -> Awaitable[T]:
+        """See `blocking.watched`."""
+        return self._watch(work) if threading.current_thread() is threading.main_thread() else work
+
+    async def _watch(self, work: Awaitable[T]) -> T:
+        loop = asyncio.get_running_loop()
+        if loop is not self._loop:
+            self._loop, self._awaits = loop, {}
+            loop.call_later(SLICE_S, self._check_awaits, loop)
+        awaits, key = self._awaits, object()
+        began = awaits[key] = self._backdated(real_time.monotonic())
+        try:
+            return await work
+        except asyncio.CancelledError:  # this is how a timeout arrives
+            self._note_stall(began)
+            _check_coroutine(began)  # the loop may not live until its timer is due
+            raise
+        finally:
+            del awaits[key]
+
+    def _check_awaits(self, loop: asyncio.AbstractEventLoop) -> None:
+        if loop is not self._loop:
+            return
+        if not _runs_tasks():
+            _disable()
+        elif self._awaits:
+            loop.call_later(SLICE_S, self._check_awaits, loop)
+            _check_coroutine(next(iter(self._awaits.values())))
+        else:
+            self._loop = None
+
+    def _backdated(self, began: float) -> float:
+        """Return when a wait began, counting the waits that timed out just before it."""
+        return began - self._stalled_s if began - self._stalled_at < LEND_AFTER_S else began
+
+    def _note_stall(self, began: float) -> None:
         self._stalled_at = real_time.monotonic()
         self._stalled_s = self._stalled_at - began
-        return False
+
+
+def _check_coroutine(began: float) -> None:
+    if real_time.monotonic() - began >= WARN_AFTER_S and _runs_tasks() and _assigned_cpus():
+        _check_for_starved_tasks(_IN_COROUTINE)
 
 
 def _runs_tasks() -> bool:
@@ -113,7 +176,7 @@ def _wait_in_slices(attempt: blocking.Attempt, deadline: Deadline, began: float)
                 if may_lend:
                     return _wait_lending(attempt, deadline)
             if waited_s >= WARN_AFTER_S:
-                _check_for_starved_tasks()
+                _check_for_starved_tasks(_NODE_HAS_LENT_ALL)
         if attempt(deadline.left_s(at_most=SLICE_S)):
             return True
     return False
@@ -167,7 +230,7 @@ def _node_file(name: str) -> Path:
     return log_directory().parent / f"paxos_ray-{name}-{node}"
 
 
-def _check_for_starved_tasks() -> None:
+def _check_for_starved_tasks(reason: str) -> None:
     """Start a check, unless another of the job's tasks on this node has checked recently or warned.
 
     The file's modification time is the time of the last check, and any content records the warning.
@@ -180,10 +243,10 @@ def _check_for_starved_tasks() -> None:
                 return
         record.touch()
         name = "paxos_ray starved tasks"
-        threading.Thread(target=_warn_if_starved, args=[record], name=name, daemon=True).start()
+        threading.Thread(None, _warn_if_starved, name, [record, reason], daemon=True).start()
 
 
-def _warn_if_starved(record: Path) -> None:
+def _warn_if_starved(record: Path, reason: str) -> None:
     with contextlib.suppress(Exception):  # Ray's head node may be down
         demands = [demand for demand in call_ray(waiting_demands) if demand.is_feasible]
         # A placement group's CPUs have a suffix.
@@ -194,8 +257,8 @@ def _warn_if_starved(record: Path) -> None:
             if record.read_text().split()[0] == str(os.getpid()):
                 log.warning(
                     "this task holds a CPU while it waits for an island, and other Ray tasks are "
-                    "waiting for CPUs. It cannot lend its CPU, because waiting tasks have already "
-                    "lent as many as the node has. If it depends on one of the pending tasks, "
-                    "neither will finish. Submit fewer waiting tasks at a time, give them "
-                    "num_cpus=0, or use actors for them"
+                    "waiting for CPUs. %s. If it depends on one of the pending tasks, neither will "
+                    "finish. Submit fewer waiting tasks at a time, give them num_cpus=0, or use "
+                    "actors for them",
+                    reason,
                 )

@@ -9,6 +9,7 @@ from functools import cache
 
 import ray
 
+from paxos_ray.system import command_line
 from paxos_ray.transport.process_exits import ProcessTree, own_tree
 from paxos_ray.transport.ray_internals import current_actor, process_title
 
@@ -21,6 +22,17 @@ _MARK = "_paxos_ray"
 def in_worker() -> bool:
     """Return whether Ray started this process to run tasks or an actor."""
     return process_title().startswith(_WORKER)
+
+
+def is_fork_of_worker() -> bool:
+    """Return whether a worker forked this process, which then has its title but cannot use Ray.
+
+    A fork handler would miss a child that is the first to import this package.
+    """
+    try:
+        return command_line(os.getppid()).startswith(_WORKER)
+    except OSError:
+        return False
 
 
 def is_idle() -> bool:

@@ -66,6 +66,7 @@ PARTS = {
         "island/test_stored.py::test_a_leader_that_loses_its_file_is_replaced",
         "island/test_survival.py",
         "remote_clients/test_processes.py",
+        "remote_clients/test_tasks.py::test_a_waiting_task_lends_its_cpus_and_can_be_cancelled",
         "transport/test_task_waits.py::test_a_cancelled_task_leaves_the_wait_queue",
         "transport/test_task_waits.py::test_waiting_tasks_let_their_producer_start[take]",
     ],

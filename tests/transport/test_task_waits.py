@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import operator
 import os
 import threading
 import time
 from concurrent.futures import Future
+from contextlib import contextmanager, suppress
 
 import pytest
 import ray
@@ -190,24 +192,39 @@ def test_a_cancelled_task_leaves_the_wait_queue(island, cpus):
         until(lambda: not semaphore.waiters())
 
 
-@ray.remote
-def acquire_and_report_warnings(semaphore, warnings):
+@contextmanager
+def reporting(warn):
+    """Warn of starved tasks sooner, and pass each warning to `warn`."""
+
     class Forward(logging.Handler):
         def emit(self, record):
-            warnings.append(record.getMessage())
+            warn(record.getMessage())
 
     handler = Forward(logging.WARNING)
     logging.getLogger("paxos_ray").addHandler(handler)
     usual_s = task_waits.WARN_AFTER_S
     task_waits.WARN_AFTER_S = 0.5
     try:
-        with semaphore.held():
-            return os.getpid()
+        yield
     finally:
         task_waits.WARN_AFTER_S = usual_s
         logging.getLogger("paxos_ray").removeHandler(handler)
 
 
+@ray.remote
+def acquire_and_report_warnings(semaphore, warnings):
+    with reporting(warnings.append), semaphore.held():
+        return os.getpid()
+
+
+@pytest.fixture
+def no_earlier_warning():
+    """A job warns only once on each node."""
+    job = ray.get_runtime_context().get_job_id()
+    task_waits._node_file(f"starved-{job}").unlink(missing_ok=True)
+
+
+@pytest.mark.usefixtures("no_earlier_warning")
 def test_lending_at_most_doubles_the_workers_and_the_first_starved_task_causes_a_warning(island):
     semaphore = island.semaphore("contended", 1)
     warnings = island.list("warnings")
@@ -220,6 +237,53 @@ def test_lending_at_most_doubles_the_workers_and_the_first_starved_task_causes_a
     ray.get(tasks, timeout=SOON_S)
     (warning,) = warnings.items()
     assert "num_cpus=0" in warning
+
+
+async def take_async(island, run):
+    await island.queue("nothing").take_async()
+
+
+async def poll_async(island, run):
+    while True:
+        with suppress(paxos_ray.TimedOut):
+            await island.queue("nothing").take_async(timeout_s=0.1)
+
+
+async def watch_async(island, run):
+    async with island.map("unchanged").watch() as changes:
+        await anext(changes)
+
+
+async def await_result(island, run):
+    await run
+
+
+@ray.remote(num_cpus=2 * HALF)
+def run_coroutine(wait, notes):
+    island = paxos_ray.attach("task-waits")
+    run = island.actors("approvals")["never"].request.start()
+    with reporting(notes.append):
+        notes.append.remote("started")  # a slow blocking call would lend the CPUs
+        asyncio.run(wait(island, run))
+
+
+@pytest.mark.usefixtures("no_earlier_warning")
+@pytest.mark.parametrize("wait", [take_async, poll_async, watch_async, await_result])
+def test_a_task_that_awaits_warns_of_starved_tasks_and_can_be_cancelled(island, wait):
+    island.actors("approvals", Approval)
+    notes = island.list(f"{wait.__name__} notes")
+    tasks = [run_coroutine.remote(wait, notes)]
+    try:
+        until(notes.size)
+        tasks.append(subtask.remote())
+        until(lambda: notes.size() > 1)
+        assert "A coroutine cannot lend" in notes.items()[1]
+        ray.cancel(tasks[0])
+        with pytest.raises(TaskCancelledError):
+            ray.get(tasks[0], timeout=SOON_S)
+        assert ray.get(tasks[1], timeout=SOON_S) == 1
+    finally:
+        kill_unfinished(tasks)
 
 
 @ray.remote
