@@ -1,0 +1,82 @@
+"""The cells that fail because of a known fault, and the cells that exist to show such a fault.
+
+These are strict expected failures. When you fix a fault, delete its entry in `KNOWN_FAULTS`, and
+keep its cell in `required_cells`.
+"""
+
+import time
+
+import paxos_ray
+from paxos_ray import NoQuorum
+from tests.modes import commands
+from tests.modes.events import CANCELLATION, FROZEN, FULL, RESTART, Act, expect_error
+from tests.modes.places import EMBEDDING_PROGRAM, FOLDER_CLIENT, GATEWAY_TASK, TEST_ISLAND
+from tests.modes.styles import BLOCKING, COROUTINE
+from tests.modes.table import Cell
+from tests.modes.uses import LimiterNewKey, Usage, all_usages
+
+REFILL_PERIOD_S = 15
+"""Much longer than a program needs to stop and start, during which log time passes."""
+
+OUTAGE_TIMEOUT_S = 0.5
+
+
+def refill(scene):
+    """A limiter's period elapses while its island is down."""
+    target = scene.new_target()
+    target.handle.resize(2, REFILL_PERIOD_S)
+    target.start()
+    target.accept(target.outcome())
+    yield Act.STOP
+    time.sleep(1.02 * REFILL_PERIOD_S + 0.01)  # see "When a period begins" in `RateLimiter`
+    yield Act.RESUME
+    target.start(timeout_s=0)
+    outcome = scene.caller.outcome()
+    with scene.symptom():
+        assert not isinstance(outcome.error, paxos_ray.TimedOut), outcome
+    assert outcome.error is None, outcome
+
+
+def outage_timeout(scene):
+    """`attach(timeout_s=…)` limits how long a call waits for a worker that does not respond."""
+    site = scene.site
+    scene.caller.run(commands.limit_outages, site.name, site.storage, OUTAGE_TIMEOUT_S)
+    target = scene.enter()
+    target.leave()
+    yield Act.FREEZE
+    target.start()
+    with scene.symptom() as patience_s:
+        outcome = scene.caller.outcome(patience_s)
+    expect_error(outcome, NoQuorum)
+    yield Act.RESUME
+    target.expect_abandoned(is_withdrawn=False)
+
+
+def required_cells():
+    usages = {str(usage): usage for usage in all_usages()}
+    lock, limiter = usages["lock.acquire"], usages["rate_limiter.acquire"]
+    new_key = Usage("rate_limiter", "acquire_new_key", LimiterNewKey)
+    return [
+        Cell(lock, GATEWAY_TASK, BLOCKING, CANCELLATION),
+        Cell(limiter, EMBEDDING_PROGRAM, BLOCKING, RESTART, refill),
+        Cell(new_key, TEST_ISLAND, COROUTINE, FULL),
+        Cell(usages["counter.increment"], FOLDER_CLIENT, BLOCKING, FROZEN, outage_timeout),
+    ]
+
+
+KNOWN_FAULTS = {
+    "a limiter counts the first minute of a downtime as clock skew": lambda cell: (
+        cell.scenario is refill
+    ),
+    "a limiter accepts new keys on a full island, however many it has": lambda cell: (
+        cell.usage.bind is LimiterNewKey
+    ),
+    "calls to a frozen worker ignore the timeout_s of attach": lambda cell: (
+        cell.scenario is outage_timeout
+    ),
+}
+"""The faults, each with the condition for the cells that it breaks."""
+
+
+def fault_of(cell):
+    return next((fault for fault, breaks in KNOWN_FAULTS.items() if breaks(cell)), None)
