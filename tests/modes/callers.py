@@ -166,10 +166,7 @@ class TaskCaller(Caller):
         self._launch()
 
     def cancel(self):
-        if self.style == BLOCKING:
-            ray.cancel(self._reference)
-        else:
-            super().cancel()
+        ray.cancel(self._reference)  # `asyncio.run` then cancels a coroutine
 
     def kill(self):
         super().kill()

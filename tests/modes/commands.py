@@ -66,6 +66,11 @@ async def play(agent, handle_class, name, calls):
     return await scripts.play(agent.style, handle, calls), scripts.session_of(handle)
 
 
+async def flush(agent):
+    """Wait for the process's earlier writes, which are applied in order."""
+    await agent.style.call(agent.island.counter("flushes").increment)
+
+
 async def limit_outages(agent, name, address, timeout_s):
     """Attach again with a `timeout_s`, which then applies to all of the process's handles."""
     paxos_ray.attach(name, address=address, timeout_s=timeout_s)

@@ -1,7 +1,7 @@
-"""The cells that fail because of a known fault, and the cells that exist to show such a fault.
+"""The cells that fail because of a known fault, and the cells that must run in any case.
 
-These are strict expected failures. When you fix a fault, delete its entry in `KNOWN_FAULTS`, and
-keep its cell in `required_cells`.
+The former are strict expected failures. When you fix a fault, delete its entry in `KNOWN_FAULTS`,
+and keep its cell in `required_cells`.
 """
 
 import time
@@ -9,8 +9,8 @@ import time
 import paxos_ray
 from paxos_ray import NoQuorum
 from tests.modes import commands
-from tests.modes.events import CANCELLATION, FROZEN, FULL, RESTART, Act, expect_error
-from tests.modes.places import EMBEDDING_PROGRAM, FOLDER_CLIENT, GATEWAY_TASK, TEST_ISLAND
+from tests.modes.events import CANCELLATION, FROZEN, FULL, KILL, RESTART, Act, expect_error
+from tests.modes.places import EMBEDDING_PROGRAM, FOLDER_CLIENT, GATEWAY_TASK, STEP, TEST_ISLAND
 from tests.modes.styles import BLOCKING, COROUTINE
 from tests.modes.table import Cell
 from tests.modes.uses import LimiterNewKey, Usage, all_usages
@@ -56,7 +56,10 @@ def required_cells():
     usages = {str(usage): usage for usage in all_usages()}
     lock, limiter = usages["lock.acquire"], usages["rate_limiter.acquire"]
     new_key = Usage("rate_limiter", "acquire_new_key", LimiterNewKey)
+    keyed_waits = [each for each in all_usages() if each.traits.can_wait and each.traits.takes_key]
     return [
+        # No script makes these calls, so only these cells check their automatic keys.
+        *(Cell(usage, STEP, BLOCKING, KILL) for usage in keyed_waits),
         Cell(lock, GATEWAY_TASK, BLOCKING, CANCELLATION),
         Cell(limiter, EMBEDDING_PROGRAM, BLOCKING, RESTART, refill),
         Cell(new_key, TEST_ISLAND, COROUTINE, FULL),

@@ -114,6 +114,7 @@ class Target:
 
     def expect_abandoned(self, is_withdrawn):
         """Check a call that its caller has stopped waiting for, and that the object still works."""
+        self._caller.run(commands.flush)
         if is_withdrawn:
             self.expect()
         self.allow()
