@@ -1,6 +1,7 @@
 """Children that start in their parent's place under `max_runs`, and the alarm about the others."""
 
 import pickle
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -230,8 +231,12 @@ def test_the_search_for_the_alarm_stops_early_while_many_children_are_running(
     chain(island, "x")
     monkeypatch.setattr(limit_methods, "_SEARCHED_GUESTS", 1)
     searched = []
-    monkeypatch.setattr(
-        limit_methods.LimitMethods, "_blocked_descendant", lambda _, run: searched.append(run.key)
-    )
+
+    def search(_, run):
+        # The hosts' supervisor also reads summaries, in the event loop's thread.
+        if threading.current_thread() is threading.main_thread():
+            searched.append(run.key)
+
+    monkeypatch.setattr(limit_methods.LimitMethods, "_blocked_descendant", search)
     assert alarms() == []
     assert searched == ["se", "sd"]
