@@ -18,6 +18,7 @@ import sys
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from stat import S_ISSOCK
 from typing import Any, NamedTuple
@@ -274,7 +275,8 @@ def command_output(*command: str) -> str:
 # -- marked processes -------------------------------------------------------------------------
 # A descendant can leave its parent, process group and session and clear its environment, but it
 # keeps its resource limits. Linux ignores the file-lock limit, so that limit can serve as a mark.
-# On other systems, the mark is an environment variable.
+# Where it cannot be set, as on macOS or under gVisor, the mark is an environment variable. Only
+# descendants that have started a new program with that variable show it.
 
 
 def mark_descendants(mark: int) -> None:
@@ -301,11 +303,29 @@ def own_mark() -> int | None:
     return int(mark) if mark.isdecimal() else None
 
 
+def can_prove_exits() -> bool:
+    """Return whether `processes` and `marks_of` suffice to rule out a surviving descendant.
+
+    With `hidepid`, /proc omits even a user's own processes if they are not dumpable, like `sudo`.
+    macOS has nothing better than the variable, and is trusted because it serves only development.
+    Raises `OSError`.
+    """
+    if not LINUX:
+        return True
+    table = os.fsdecode((PROC / "self/mounts").read_bytes())
+    mounts = (line.split(" ") for line in table.split("\n") if line)
+    options = {path: options for _, path, _, options, *_ in mounts}  # the last one is on top
+    return "hidepid=" not in options.get(str(PROC), "") and _marks_by_limit()
+
+
 def marks_of(pids: Iterable[int]) -> dict[int, int]:
     """Return the marks of the marked processes among `pids`, by process ID. Raises `OSError`."""
     if _marks_by_limit():
         pattern = r"^Max file locks +(\d+)"
         texts = {pid: _limits_of(pid) for pid in pids}
+    elif LINUX:  # a container may have no `ps`
+        pattern = r"^(\d+)$"
+        texts = {pid: variable_of(pid, _MARK_VARIABLE) for pid in pids}
     else:
         pattern = rf" {_MARK_VARIABLE}=(\d+)"
         lines = command_output("ps", "axeww", "-o", "pid=", "-o", "command=").split("\n")
@@ -370,7 +390,17 @@ def _watch(lock: int, marks: range) -> None:
 
 
 def _marks_by_limit() -> bool:
-    return LINUX and resource.getrlimit(_RLIMIT_LOCKS)[1] == resource.RLIM_INFINITY
+    return LINUX and _can_set_limit()
+
+
+@cache
+def _can_set_limit() -> bool:
+    try:
+        limits = resource.getrlimit(_RLIMIT_LOCKS)
+        resource.setrlimit(_RLIMIT_LOCKS, limits)
+    except (ValueError, OSError):
+        return False
+    return limits[1] == resource.RLIM_INFINITY
 
 
 def _marked_processes(marks: range) -> list[int]:

@@ -24,9 +24,9 @@ from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import spawn
 from paxos_ray.transport.large_values import put_piece
 from paxos_ray.transport.link import RayLink
-from paxos_ray.transport.lookup import identified
+from paxos_ray.transport.lookup import NoCoordinator, coordinator_of, identified
 from paxos_ray.transport.older_releases import refuse_older_island
-from paxos_ray.transport.ray_calls import named, unknown
+from paxos_ray.transport.ray_calls import unknown
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call
 from paxos_ray.wire.codec import seal, unseal
@@ -40,7 +40,6 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.requests import ReportActivity
-from paxos_ray.wire.settings import COORDINATOR
 from paxos_ray.wire.signing import NO_SECRET, Credentials
 
 CHECK_INTERVAL_S = 1.0
@@ -82,7 +81,7 @@ class RayUpstream(Upstream):
                 await self._serve(await in_thread(self._find))
             except RayNotInitialised:
                 raise
-            except (PaxosError, RayError, OSError, RuntimeError) as error:
+            except (PaxosError, RayError, OSError, RuntimeError, ValueError) as error:
                 if isinstance(error, NotAdmitted | UpgradeNeeded) and not self.is_checked.is_set():
                     raise
                 self._report(str(error))
@@ -96,14 +95,14 @@ class RayUpstream(Upstream):
 
     def _find(self) -> RayLink:
         try:
-            coordinator = named(COORDINATOR, self.name)
+            coordinator = coordinator_of(self.name)
             try:
                 peer = identified(self.name, coordinator, self._credentials)
             except WrongSecret:  # the island may have none
                 peer = identified(self.name, coordinator, NO_SECRET)
                 if not peer.credentials.root:
                     raise
-        except ValueError:
+        except NoCoordinator:
             raise unknown(self.name) from None
         link = RayLink(self.name, peer)
         refuse_older_island(link)

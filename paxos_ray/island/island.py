@@ -762,12 +762,13 @@ class Island(IslandActors):
 
 def attach_on_ray(name: str, credentials: Credentials) -> Island:
     """Implement `attach` for an island on the connected Ray cluster."""
+    from paxos_ray.transport.lookup import NoCoordinator
     from paxos_ray.transport.ray_calls import unknown
     from paxos_ray.transport.registry import client
 
     try:
         return Island(name, client(name, credentials))
-    except ValueError:
+    except NoCoordinator:
         raise unknown(name) from None
 
 

@@ -11,7 +11,7 @@ from ray.exceptions import RayError
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
 from paxos_ray.retry import Deadline
 from paxos_ray.transport.peer import Peer, PendingCall
-from paxos_ray.transport.ray_calls import actors_of, find_named, named
+from paxos_ray.transport.ray_calls import actors_of, find_named
 from paxos_ray.transport.ray_internals import actor_id
 from paxos_ray.wire.errors import IslandReplaced, NotAdmitted, TimedOut
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, RECOVERY
@@ -34,6 +34,18 @@ _FIRST_CALL_TIMEOUT_S = 0.5  # a running actor responds sooner
 _RETRY_DELAY_S = 0.1
 
 
+class NoCoordinator(ValueError):
+    """No island with this name has a coordinator. Users get `UnknownIsland` instead."""
+
+
+def coordinator_of(island: str) -> Any:
+    """Look up the island's coordinator by name. Raises `NoCoordinator`."""
+    coordinator = find_named(COORDINATOR, island)
+    if coordinator is None:
+        raise NoCoordinator(f"island {island!r} has no coordinator")
+    return coordinator
+
+
 def identified(island: str, coordinator: Any, credentials: Credentials) -> Peer:
     """Return a peer for the island's coordinator or its successor.
 
@@ -45,9 +57,9 @@ def identified(island: str, coordinator: Any, credentials: Credentials) -> Peer:
 
     Raises:
         IslandReplaced: `credentials` belongs to a different incarnation of the island.
+        NoCoordinator: No island has this name.
         NotAdmitted: The secret is wrong.
         TimedOut: The island did not respond in time.
-        ValueError: No island has this name.
     """
     bound = bool(credentials.root)
     started, timeout_s = time.monotonic(), _FIRST_CALL_TIMEOUT_S
@@ -61,7 +73,7 @@ def identified(island: str, coordinator: Any, credentials: Credentials) -> Peer:
                 raise
             return Peer(coordinator, credentials)
         except ProcessEnded:  # Ray still has its name, but will drop it soon
-            coordinator, root = named(COORDINATOR, island), None
+            coordinator, root = coordinator_of(island), None
         if root:
             if bound and credentials.root != root:
                 raise replaced(island)

@@ -46,6 +46,8 @@ def own_tree(node: str) -> ProcessTree | None:
     """Mark this process and describe it. Returns None if its descendants cannot be tracked."""
     pid = os.getpid()
     with contextlib.suppress(OSError):
+        if not system.can_prove_exits():
+            return None
         mark = system.own_mark()  # a detached step needs to keep its own
         if mark is None:
             system.mark_descendants(_FIRST_MARK + pid)
@@ -66,6 +68,8 @@ def await_exits(trees: Sequence[tuple[Any, ...]]) -> list[bool]:
 
     Raises `OSError` if the processes cannot be listed.
     """
+    if not system.can_prove_exits():  # a worker on an earlier release does not check this
+        return [False] * len(trees)
     deadline = Deadline(EXIT_TIMEOUT_S)
     parsed = [ProcessTree._make(tree) for tree in trees]
     previous = [False] * len(parsed)

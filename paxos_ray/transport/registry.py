@@ -15,14 +15,13 @@ from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_shutdown, task_waits
 from paxos_ray.transport.link import RayLink
-from paxos_ray.transport.lookup import identified
+from paxos_ray.transport.lookup import coordinator_of, identified
 from paxos_ray.transport.older_releases import refuse_older_island
 from paxos_ray.transport.peer import Peer
-from paxos_ray.transport.ray_calls import connection_id, named
+from paxos_ray.transport.ray_calls import connection_id
 from paxos_ray.transport.ray_internals import NO_ACTOR, actor_id
 from paxos_ray.transport.worker_process import in_worker, when_actor_ends
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
-from paxos_ray.wire.settings import COORDINATOR
 from paxos_ray.wire.signing import Credentials
 
 _POLL_INTERVAL_S = 0.002
@@ -40,8 +39,8 @@ def client(island: str, credentials: Credentials, launched: Any | None = None) -
 
     `launched` is the coordinator of an island that was just created with these credentials.
 
-    Raises `ValueError` if no island has the name. May also raise `RayNotInitialised`, `NotAdmitted`
-    or `TimedOut`.
+    Raises `NoCoordinator` if no island has the name. May also raise `RayNotInitialised`,
+    `NotAdmitted` or `TimedOut`.
     """
     refuse_nested_call(island)
     connection = connection_id()
@@ -49,7 +48,7 @@ def client(island: str, credentials: Credentials, launched: Any | None = None) -
     present = _clients.get(key)
     if launched is None and present is not None and present.fresh:
         return _for_caller(present)
-    coordinator = named(COORDINATOR, island) if launched is None else launched
+    coordinator = coordinator_of(island) if launched is None else launched
     if present is not None and _serves(present, coordinator):
         present.answered_at = time.monotonic()  # Ray has just confirmed the coordinator
         return _for_caller(present)

@@ -13,6 +13,7 @@ import pytest
 from paxos_ray import system
 from paxos_ray.transport import process_exits
 from paxos_ray.transport.process_exits import ProcessTree, await_exits, own_tree
+from tests.support.sandboxes import needs_seccomp, with_own_proc
 from tests.support.soon import SOON_S, until
 
 # Each `cat` inherits the worker's input, so it runs until the test closes that pipe.
@@ -158,3 +159,30 @@ def test_nothing_is_claimed_if_the_system_cannot_be_read(
         worker.has_exited()
     monkeypatch.setattr(system, "own_mark", fail)
     assert own_tree("node") is None
+
+
+CHECK = """
+import sys
+from paxos_ray import system
+from paxos_ray.transport import process_exits
+process_exits.EXIT_TIMEOUT_S = 0
+unused_pid = 1 << 30
+tree = process_exits.ProcessTree("node", system.process_view(), (unused_pid,), 1)
+print(*process_exits.await_exits([tree]), process_exits.own_tree("node") is not None)
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "is_confirmed"), [("hidepid=0", True), ("hidepid=1", False), ("hidepid=2", False)]
+)
+def test_no_exit_is_confirmed_if_proc_may_hide_a_descendant(
+    options: str, is_confirmed: bool
+) -> None:
+    command = [*with_own_proc(options), sys.executable, "-c", CHECK]
+    assert subprocess.check_output(command, text=True).split() == [str(is_confirmed)] * 2
+
+
+@needs_seccomp
+def test_no_exit_is_confirmed_under_gvisor_where_a_fork_has_no_mark() -> None:
+    program = f"from tests.support.sandboxes import imitate_gvisor; imitate_gvisor(){CHECK}"
+    assert subprocess.check_output([sys.executable, "-c", program]).split() == [b"False"] * 2

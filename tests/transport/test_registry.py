@@ -13,7 +13,8 @@ import pytest
 import ray
 from ray.exceptions import ActorDiedError
 
-from paxos_ray import IslandReplaced, IslandShutDown, RayNotInitialised
+from paxos_ray import IslandReplaced, IslandShutDown, RayNotInitialised, UnknownIsland, attach
+from paxos_ray.gateway.ray_upstream import RayUpstream
 from paxos_ray.handles.counter import Counter
 from paxos_ray.transport import lookup, registry
 from paxos_ray.transport.registry import client, connect
@@ -231,3 +232,21 @@ def test_connecting_to_one_island_does_not_wait_for_another(connection: Connecti
         finally:
             connection.answers.set()
         assert both[0].result(SOON_S) is both[1].result(SOON_S)
+
+
+@pytest.mark.parametrize(
+    "find",
+    [attach, lambda name: RayUpstream(name, OPEN)._find()],
+    ids=["attach", "gateway"],
+)
+def test_only_a_missing_coordinator_means_that_an_island_is_unknown(
+    connection: Connection, monkeypatch: pytest.MonkeyPatch, find: Any
+) -> None:
+    def fail(*_: object) -> None:
+        raise ValueError("unrelated")
+
+    monkeypatch.setattr(lookup, "root_at", fail)
+    with pytest.raises(UnknownIsland):
+        find("athens")
+    with pytest.raises(ValueError, match="unrelated"):
+        find("rome")
