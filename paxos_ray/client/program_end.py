@@ -90,4 +90,6 @@ async def result_of_async(future: Future[T]) -> T:
 
 def _in_daemon_thread() -> bool:
     thread = threading.current_thread()
+    if thread is threading.main_thread():  # in a fork of a daemon thread, it has that flag too
+        return False
     return thread.daemon and not thread.name.startswith(_INTERNAL_THREAD_PREFIXES)

@@ -12,6 +12,7 @@ from importlib import import_module
 
 from paxos_ray import real_time
 from paxos_ray.client import program_end, program_waits
+from paxos_ray.client.child_exit import program_threads
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.runtime import program_stop
 from paxos_ray.embedding import archive_exit, shutdown, signals
@@ -146,12 +147,6 @@ def _resume_islands(notice: object) -> None:
             island.resume()
 
 
-def _program_threads() -> set[threading.Thread]:
-    """Return the threads that keep the program alive after its main thread exits."""
-    threads = {thread for thread in threading.enumerate() if not thread.daemon}
-    return threads - {threading.main_thread()}
-
-
 def _executor_threads() -> set[threading.Thread]:
     thread_pools = getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", ())
     process_pools = getattr(sys.modules.get("concurrent.futures.process"), "_threads_wakeups", ())
@@ -164,7 +159,7 @@ def _on_main_thread_exit() -> None:
         archive_exit.keep_stores_usable()
     with suppress(KeyboardInterrupt):
         signals.await_delayed_signal()
-        if _program_threads() <= _executor_threads():
+        if program_threads() <= _executor_threads():
             finish_running_work()
         else:  # the program continues in another thread
             _note_stopping(is_likely=False)

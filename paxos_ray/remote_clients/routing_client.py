@@ -7,14 +7,13 @@ server forks, and before a test creates its island. A handle therefore contains 
 from __future__ import annotations
 
 import atexit
-import sys
 import threading
 from contextlib import suppress
 from typing import Any, cast
 
 from typing_extensions import override
 
-from paxos_ray.client import program_end
+from paxos_ray.client import child_exit, program_end
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId, home, home_client
 from paxos_ray.embedding.green_threads import reject_gevent
@@ -116,7 +115,7 @@ class RoutingClient(IslandClient):
         reject_gevent("attach")  # gunicorn patches its workers after --preload
         with _lock:
             if not _proxies:
-                _flush_at_child_exit()
+                child_exit.prepare()
             proxy = _proxies.get(self.target)
             if proxy is None or not proxy.running:
                 proxy = _proxies[self.target] = _new_proxy(self.target)
@@ -174,16 +173,6 @@ def _end_sessions() -> None:
         proxy.end_session()
 
 
-def _flush_at_child_exit() -> None:
-    """Flush at exit in a forked `multiprocessing` child, which skips exit handlers."""
-    processes = sys.modules.get("multiprocessing.process")
-    if processes is not None and processes.parent_process() is not None:
-        from multiprocessing.util import Finalize
-
-        Finalize(None, _flush_all, exitpriority=0)
-        Finalize(None, _end_sessions, exitpriority=-1)
-
-
 def _leave_to_parent() -> None:
     while _proxies:
         _, proxy = _proxies.popitem()
@@ -191,6 +180,8 @@ def _leave_to_parent() -> None:
         proxy.orphan()
 
 
+child_exit.flush_hooks.append(_flush_all)
+child_exit.end_hooks.append(_end_sessions)
 program_end.hooks.append(_flush_all)
 atexit.register(_end_sessions)  # runs after the next one, so daemon threads do not notice
 atexit.register(program_end.begin)  # runs before the event loop's exit handler

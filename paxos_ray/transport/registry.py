@@ -8,6 +8,7 @@ import time
 from functools import partial
 from typing import Any, cast
 
+from paxos_ray.client import child_exit
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
 from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
@@ -123,6 +124,7 @@ def _connected(island: str, credentials: Credentials) -> Client:
 
 
 def _new_client(link: RayLink) -> Client:
+    child_exit.prepare()
     return Client(link, refuse_older=partial(refuse_older_island, link))
 
 
@@ -176,5 +178,6 @@ def _leave_to_parent() -> None:
             each.orphan(error)
 
 
+child_exit.end_hooks.append(ray_shutdown.leave)
 ray_shutdown.hooks.append(_end_sessions)
 on_fork(ForkStep.CLIENTS, in_child=_leave_to_parent)

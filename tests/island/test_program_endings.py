@@ -306,3 +306,27 @@ expect(paxos_ray.IslandShutDown)
 print(paxos_ray.attach(sys.argv[2]).counter(name).increment())
 """
     assert run(again, cluster, island, uuid.uuid4().hex) == "1\n"
+
+
+FORKED_DRIVER = """
+import multiprocessing, sys, threading
+import ray, paxos_ray
+def hold():
+    ray.init(address=sys.argv[1], logging_level="ERROR", log_to_driver=False)
+    paxos_ray.attach(sys.argv[2]).lock(sys.argv[3]).acquire()
+    sys.exit(3)
+child = multiprocessing.get_context("fork").Process(target=hold)
+starter = threading.Thread(target=child.start, daemon=True)  # as a pool replaces its workers
+starter.start()
+starter.join()
+child.join()
+print(child.exitcode)
+"""
+
+
+def test_a_forked_child_that_connects_to_ray_releases_its_lock(
+    cluster: str, island: Island
+) -> None:
+    done = run_program(FORKED_DRIVER, cluster, island.name, "forked driver")
+    assert done.stdout == b"3\n", done.stderr
+    assert island.lock("forked driver").holder() is None

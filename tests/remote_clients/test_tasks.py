@@ -30,7 +30,7 @@ def cancel_once_lending(task):
         raise
 
 
-def test_a_waiting_task_lends_its_cpus_and_can_be_cancelled(served):
+def test_a_waiting_task_lends_and_can_be_cancelled(served):
     lock = served.attach().lock("till")
     with lock.held():
         task = whole_node(lambda lock: lock.acquire()).remote(lock)

@@ -1,0 +1,88 @@
+"""Ends a child process's sessions if it exits without running exit handlers.
+
+A forked `multiprocessing` child runs its finalizers, shuts down its thread pools, joins its threads
+and calls `os._exit`. Its sessions must outlast those threads, but a finalizer that joined them
+would hang on an idle pool. The finalizer therefore leaves the work to one more thread, which Python
+joins like the others.
+
+A child in Celery's prefork pool sends a signal and calls `os._exit`, without joining its threads.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+from paxos_ray.client import program_end
+
+_THREAD_NAME = "paxos_ray child exit"
+
+flush_hooks: list[Callable[[], None]] = []
+"""Functions that wait for pending calls. They run only if threads remain."""
+
+end_hooks: list[Callable[[], None]] = []
+"""Functions that end sessions. They run after `program_end.begin`, if no threads remain."""
+
+_exit_threads: dict[int, threading.Thread] = {}  # by process ID, since a fork inherits them
+
+
+def prepare() -> None:
+    """Arrange for the hooks to run if this process is such a child. Call this on connecting."""
+    if (signals := sys.modules.get("celery.signals")) is not None:
+        signals.worker_process_shutdown.connect(_run_hooks)
+    if "multiprocessing.util" in sys.modules:
+        from multiprocessing.util import register_after_fork
+
+        # A fork server's child imports the main module before it knows that it is a child.
+        register_after_fork(prepare, _add_finalizer)
+        _add_finalizer()
+
+
+def program_threads() -> set[threading.Thread]:
+    """Return the threads that keep the program alive after its main thread exits."""
+    threads = {thread for thread in threading.enumerate() if not thread.daemon}
+    return threads - {threading.main_thread(), _exit_threads.get(os.getpid())}
+
+
+def _add_finalizer(_: object = None) -> None:
+    from multiprocessing import get_start_method, parent_process, util
+
+    if parent_process() is None or get_start_method(allow_none=True) == "spawn":
+        return  # the exit handlers will run
+    util.Finalize(None, _finalize, exitpriority=-1)
+    if util.is_exiting():  # the finalizers may have run already
+        _start_exit_thread()
+
+
+def _finalize() -> None:
+    if program_threads():
+        _start_exit_thread()
+    elif os.getpid() not in _exit_threads:
+        _exit_threads[os.getpid()] = threading.current_thread()
+        _run_hooks()  # from Python 3.13, it is too late for a new thread to be joined
+
+
+def _start_exit_thread() -> None:
+    thread = threading.Thread(target=_outlast_program, name=_THREAD_NAME, daemon=False)
+    if _exit_threads.setdefault(os.getpid(), thread) is thread:
+        thread.start()
+
+
+def _outlast_program() -> None:
+    threading.main_thread().join()
+    while threads := program_threads():
+        with suppress(RuntimeError):  # it is still starting
+            threads.pop().join()
+    _run_hooks()
+
+
+def _run_hooks(**_: object) -> None:
+    if program_threads():  # they may still rely on their locks
+        hooks = flush_hooks
+    else:
+        hooks = [program_end.begin, *end_hooks]
+    for hook in hooks:
+        hook()
