@@ -106,6 +106,35 @@ def test_the_retry_of_a_crashed_task_gets_its_queue_item(island):
 
 
 @ray.remote(num_cpus=0)
+class Writer:
+    def migrate(self, folder):
+        (folder / "started").touch()
+        until((folder / "may finish").exists)
+        (folder / "finished").touch()
+
+
+@ray.remote(num_cpus=0, max_retries=0)
+def migrate_under_lock(writer, folder):
+    island = paxos_ray.attach(NAME)
+    (folder / "pid").write_text(str(os.getpid()))
+    with island.lock("session"), island.lock("migration").held(lease_ms=15_000, keep_alive=True):
+        ray.get(writer.migrate.remote(folder))
+
+
+def test_a_kept_lease_covers_the_actor_call_of_a_killed_task(island, tmp_path):
+    writer, lock = Writer.remote(), island.lock("migration")
+    migrate_under_lock.remote(writer, tmp_path)
+    until((tmp_path / "started").exists)
+    _, successor = lock.ask()
+    os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+    island.lock("session").acquire(timeout_s=SOON_S)  # the island has confirmed the exit
+    (tmp_path / "may finish").touch()
+    until((tmp_path / "finished").exists)
+    assert lock.state(successor)[0] == "waiting"
+    until(lambda: lock.state(successor)[0] == "granted")
+
+
+@ray.remote(num_cpus=0)
 def acquire_and_return(path):
     paxos_ray.attach(NAME).lock("returned").acquire(on_lost=path.touch)
 
