@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import (
     BATCH,
+    BATCH_BYTES,
     DISTANT_WINDOW,
     PIPELINE_AT,
     ClientSession,
@@ -167,6 +168,11 @@ class LeaderCalls:
         """Whether to send keepalives early, so that a process's clients share one disk write."""
         self.round_trip_s = inf
         """The network round-trip time to a distant relay."""
+        self.stages_large = False
+        """Whether an operation that fills a batch waits until its response is `staged`."""
+        self.staged: Response[Any] | None = None
+        self.renewals: set[Response[Any]] = set()
+        """Waiting operations that must not share a response, which may be large, with others."""
         self._window = 2 * DISTANT_WINDOW  # reads and writes in flight: see `_adapt_window`
         self._adapted_at = 0.0
         self._paused_at = 0.0  # when the last backoff started
@@ -204,13 +210,19 @@ class LeaderCalls:
         )
         wall_time = self._wall_clock()
         is_doubted = session and wall_time > session.trusted_until and not session.grants
+        is_unstaged = self.stages_large and self.waiting and self._is_unstaged(self.waiting[0][1])
+        must_wait = is_doubted or is_unstaged
         if session is None:
             if self.waiting and not self._opening:
                 self._opening = True
                 return LeaderCall(OPEN)
         elif batch := (
             session.repeat()
-            or (None if is_doubted else session.new(self.waiting, overlaps or is_large))
+            or (
+                None
+                if must_wait
+                else session.new(self.waiting, overlaps or is_large, self.renewals)
+            )
             or self._keepalive(inf if is_doubted else now)
         ):
             session.in_flight += 1
@@ -230,6 +242,28 @@ class LeaderCalls:
                 ]
                 return LeaderCall(READ, limit_s=READ_TIMEOUT_S, queries=taken, queue=queue)
         return None
+
+    def _is_unstaged(self, response: Response[Any]) -> bool:
+        return response.weight > BATCH_BYTES and response is not self.staged
+
+    def overtake(self, now: float, index: int | None = None) -> LeaderCall | None:
+        """Return a call that does not wait for earlier ones, or None if there can be none now.
+
+        It contains the operation at `index` in `waiting`, or else is a keepalive that is due.
+        """
+        session = self.session
+        if session is None or session.must_repeat or (index is None and now < self._keepalive_at):
+            return None
+        if index is None:
+            batch = session.keepalive()
+        else:
+            batch = session.single(*self.waiting[index])
+            del self.waiting[index]
+        session.in_flight += 1
+        self._keepalive_at = now + self._keepalive_s
+        call = LeaderCall(WRITE, now, session=session, batch=batch, wall_time=self._wall_clock())
+        self.open[call] = None
+        return call
 
     def _adapt_window(self, now: float) -> None:
         """Halve the window under congestion. Otherwise, grow it by one call per round trip."""

@@ -6,7 +6,7 @@ This module does no I/O. See `leader_calls`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Protocol
@@ -154,9 +154,15 @@ class ClientSession:
         self._dropped = (0, 0)  # see `dropped`
 
     def new(
-        self, waiting: deque[tuple[Operation, Response[Any]]], is_distant: bool = False
+        self,
+        waiting: deque[tuple[Operation, Response[Any]]],
+        is_distant: bool = False,
+        apart: Collection[Response[Any]] = (),
     ) -> WriteBatch | None:
-        """Take the next batch from `waiting`, or return None if nothing should be sent yet."""
+        """Take the next batch from `waiting`, or return None if nothing should be sent yet.
+
+        The operations whose responses are in `apart` share no batch with others.
+        """
         count, unanswered = len(waiting), self.unanswered
         if self.must_repeat or not count:
             return None
@@ -168,6 +174,8 @@ class ClientSession:
         batch = WriteBatch(self._next, [operation], [response], response.weight)
         for _ in range(min(count, BATCH) - 1):
             if batch.weight + waiting[0][1].weight > BATCH_BYTES:
+                break
+            if apart and (waiting[0][1] in apart) != (response in apart):
                 break
             operation, response = waiting.popleft()
             batch.operations.append(operation)
@@ -207,6 +215,13 @@ class ClientSession:
     def keepalive(self) -> WriteBatch:
         """Return an empty batch."""
         return WriteBatch(self._next, [], [])
+
+    def single(self, operation: Operation, response: Response[Any]) -> WriteBatch:
+        """Number one operation now, regardless of the window."""
+        batch = WriteBatch(self._next, [operation], [response], response.weight)
+        self._next += 1
+        self.unanswered.append(batch)
+        return batch
 
     def encode(self, batch: WriteBatch) -> bytes:
         """Encode a batch as a log entry body. Unencodable operations fail individually."""

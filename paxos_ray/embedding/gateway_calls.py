@@ -9,6 +9,23 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from paxos_ray.embedding.command_calls import Request
+from paxos_ray.wire import calls
+
+STAGE = "stage"
+"""Keeps its argument for the connection's next `WRITE_STAGED`. Added in version 2."""
+
+WRITE_STAGED = "write_staged"
+"""Like a `CALL` of `write`, whose body is this argument followed by the staged bytes."""
+
+
+def lane_of(request: Request) -> tuple[str, str | None] | None:
+    """Return the lane in which a request and its response keep their order. See `lines.parts`.
+
+    A write has none. It is sent immediately, and its response waits for no other.
+    """
+    return None if request.method == calls.write.name else (request.method, request.host)
+
 
 class GatewayWelcome(NamedTuple):
     """A gateway's response to `ATTACH`. It is sent as a dict, so later releases can add fields."""

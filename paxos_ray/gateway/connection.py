@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pickle
 from collections import deque
+from collections.abc import Hashable
 from functools import partial
 from typing import Any
 
@@ -12,6 +13,7 @@ from typing_extensions import override
 
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.embedding.command_calls import ATTACH, CALL, GROUP_STAGE, Request
+from paxos_ray.embedding.gateway_calls import STAGE, WRITE_STAGED, lane_of
 from paxos_ray.gateway.greeted_line import Admission, GreetedLine
 from paxos_ray.gateway.upstream import Channel, Upstream
 from paxos_ray.lines.frames import NOTHING
@@ -21,6 +23,7 @@ from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.retry import spawn
 from paxos_ray.wire import calls, requests
 from paxos_ray.wire.errors import InvalidArgument
+from paxos_ray.wire.large_values import PIECE_BYTES
 
 MAX_CALLS = 1_024
 MAX_CALL_BYTES = 128 << 20
@@ -35,6 +38,7 @@ class Connection(GreetedLine):
 
     def __init__(self, upstream: Upstream, admission: Admission) -> None:
         methods = {ATTACH: self._attach, CALL: self._serve, GROUP_STAGE: self._report_stage}
+        methods |= {STAGE: self._stage, WRITE_STAGED: self._write_staged}
         super().__init__(methods, admission)
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._upstream = upstream
@@ -49,11 +53,14 @@ class Connection(GreetedLine):
         self._is_writable = True
         self._pieces = 0
         self._waiting_pieces: deque[tuple[Request, Done]] = deque()
+        self._staged: bytes | None = None
+        self._lane: Hashable = None  # of the response that is being sent
 
     def send_heartbeat(self) -> None:
         """Show the client that the gateway is alive, unless it has other data to receive."""
         if not self._transport.is_closing() and not self._transport.get_write_buffer_size():
-            self._send(0, NOTHING, b"")
+            silent_s = self._upstream.silent_s
+            self._send(0, NOTHING, b"%.1f" % silent_s if silent_s else b"")
 
     def drain(self) -> None:
         """Take no more calls, and close once those in flight have their responses."""
@@ -65,10 +72,12 @@ class Connection(GreetedLine):
     def data_received(self, data: bytes) -> None:
         try:
             super().data_received(data)
-        except ValueError:  # a malformed `HELLO` frame
+        except ValueError:  # a malformed `HELLO` frame, or a stray receipt
             self.close()
         if self._frames.expected_bytes > MAX_MESSAGE_BYTES:
             self.close()
+        elif self._waiting_pieces:  # a receipt may have made space for them
+            self._fetch_pieces()
 
     @override
     def connection_lost(self, error: Exception | None, /) -> None:
@@ -98,6 +107,15 @@ class Connection(GreetedLine):
             self.close()  # the client is not reading, and will ask again if it wakes up
         else:
             super()._respond(number, result, error)
+
+    @override
+    def _send(self, number: int, kind: int, body: bytes | memoryview, name: bytes = b"") -> None:
+        if self._parts is None:
+            super()._send(number, kind, body, name)
+            return
+        if self._parts.unsent_bytes > MAX_MESSAGE_BYTES // 2:
+            self._parts.send_parts(ignores_window=True)  # a full transport stops further calls
+        self._parts.send(number if self._lane is None else self._lane, number, kind, body, name)
 
     def _attach(self, _: bytes, respond: Respond) -> None:
         async def attach() -> None:
@@ -132,16 +150,29 @@ class Connection(GreetedLine):
         self._attached_channel().ask_stage(pickled, respond)
 
     def _serve(self, pickled: bytes, respond: Respond) -> None:
+        self._forward(Request._make(pickle.loads(pickled)), len(pickled), respond)
+
+    def _stage(self, tail: bytes, respond: Respond) -> None:
+        self._staged = tail
+        respond(None, None)
+
+    def _write_staged(self, head: bytes, respond: Respond) -> None:
+        if self._staged is None:
+            raise InvalidArgument("this connection has staged no write")
+        body, self._staged = head + self._staged, None
+        self._forward(Request.of(calls.write(body)), len(body), respond)
+
+    def _forward(self, request: Request, size: int, respond: Respond) -> None:
         channel = self._attached_channel()
-        request = Request._make(pickle.loads(pickled))
         method = calls.METHODS.get(request.method)
         if method is None or not method.is_forwarded:
             _check_request(request)
-        size = len(pickled)
         is_poll = method is not None and method.is_long_poll
 
         def done(result: Any, error: Exception | None) -> None:
+            self._lane = lane_of(request)
             respond(*outcome_of(pickle.dumps, (result, error)))
+            self._lane = None
             self._calls -= 1
             self._call_bytes -= size
             self._long_polls -= is_poll
@@ -170,6 +201,8 @@ class Connection(GreetedLine):
 
     def _fetch_pieces(self) -> None:
         while self._waiting_pieces and self._is_writable and self._pieces < MAX_PIECES:
+            if self._parts is not None and self._parts.unsent_bytes > PIECE_BYTES:
+                return
             request, done = self._waiting_pieces.popleft()
             self._pieces += 1
             _send(self._attached_channel(), request, partial(self._on_piece, done))

@@ -6,7 +6,6 @@ finishes its watches just as for a client of the folder.
 
 from __future__ import annotations
 
-import asyncio
 import pickle
 from contextlib import ExitStack
 from functools import partial
@@ -33,6 +32,11 @@ from paxos_ray.lines.line import Line
 from paxos_ray.local.server import Done
 from paxos_ray.remote_clients.folder_proxy import no_worker_message, older_worker_message
 from paxos_ray.remote_clients.island_proxy import on_response
+from paxos_ray.remote_clients.worker_silence import (
+    UNRESPONSIVE_S,
+    follow_silence,
+    unresponsive_message,
+)
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Receiver, Routes
 from paxos_ray.wire.errors import NotAdmitted, StorageError, WrongSecret
@@ -43,7 +47,7 @@ class _WorkerChannel(Channel):
     def __init__(self, line: Line, welcome: GatewayWelcome, citizen_id: str) -> None:
         self.welcome = welcome
         self.closed = line.closed
-        self._line = line
+        self.line = line
         ids = (citizen_id,)
         self._lists = Routes(
             calls.roster.route(lambda: (1, ids)),
@@ -63,15 +67,15 @@ class _WorkerChannel(Channel):
             done = partial(_report_for, ids, done)
         elif method.receiver in (Receiver.CITIZEN, Receiver.VALUE_STORE):
             request = Request.of(request.call)  # the worker would take its citizen for a host
-        self._line.call(CALL, pickle.dumps(tuple(request)), partial(on_response, done))
+        self.line.call(CALL, pickle.dumps(tuple(request)), partial(on_response, done))
 
     @override
     def ask_stage(self, pickled_group: bytes, done: LineDone) -> None:
-        self._line.call(GROUP_STAGE, pickled_group, done)
+        self.line.call(GROUP_STAGE, pickled_group, done)
 
     @override
     def close(self) -> None:
-        self._line.close()
+        self.line.close()
 
 
 def _report_for(ids: tuple[str, ...], done: Done, result: Any, error: Exception | None) -> None:
@@ -102,7 +106,13 @@ class FolderUpstream(Upstream):
                 self._report(None)
                 with ExitStack() as stack:
                     stack.callback(channel.close)
-                    await asyncio.shield(channel.closed)
+                    report = partial(self._note_silence, channel.welcome.worker_pid)
+                    await follow_silence(channel.line, report, probes_idle=True)
+                self.silent_s = 0.0
+
+    def _note_silence(self, pid: int, silent_s: float) -> None:
+        self.silent_s = silent_s
+        self._report(unresponsive_message(self.name, pid) if silent_s >= UNRESPONSIVE_S else None)
 
     @override
     async def open_channel(self) -> Channel:
@@ -111,7 +121,7 @@ class FolderUpstream(Upstream):
         except (NotAdmitted, StorageError) as error:  # not the client's fault, so it waits
             raise ProcessLost(f"it cannot use island {self.name!r}: {error}") from None
 
-    async def _connect(self) -> Channel:
+    async def _connect(self) -> _WorkerChannel:
         owner, address = self._finder.find()
         self._address = None if owner.is_visitor else address  # a command runs no actors
         if (line := await self._finder.open_line(self._address)) is None:

@@ -17,6 +17,7 @@ from paxos_ray.lines.gateway_protocol import (
     GREETING,
     MARK,
     OLDEST_VERSION,
+    PARTS_VERSION,
     RECEPTION,
     VERSION,
     Greeting,
@@ -25,6 +26,7 @@ from paxos_ray.lines.gateway_protocol import (
 )
 from paxos_ray.lines.handshake import HELLO_BYTES, Handshake
 from paxos_ray.lines.paced import PacedLine
+from paxos_ray.lines.parts import PartedFrames
 from paxos_ray.lines.server import LineMethod, LineServer
 
 _MAX_PROBE_BYTES = 8_192
@@ -52,10 +54,14 @@ class GreetedLine(PacedLine):
         """Done with True once the caller has authenticated, or with False if the line closes."""
         self._admission = admission
         self._first_bytes: bytes | None = b""  # None once the greeting was accepted
+        self._client_version = OLDEST_VERSION
+        self._parts: PartedFrames | None = None  # None for an older client
 
     def finish(self) -> None:
         """Close the line, giving the caller a moment to receive what was already sent."""
         if not self._transport.is_closing():
+            if self._parts is not None:
+                self._parts.send_parts(ignores_window=True)
             self._transport.close()
             asyncio.get_running_loop().call_later(_FLUSH_TIMEOUT_S, self.close)
 
@@ -79,6 +85,8 @@ class GreetedLine(PacedLine):
         is_admitted = super()._continue_handshake(handshake)
         if is_admitted:
             set_outcome(self.admitted, True, None)
+            if self._client_version >= PARTS_VERSION:
+                self._frames = self._parts = PartedFrames(super()._send)
         return is_admitted
 
     def _greet(self, received: bytes) -> None:
@@ -89,9 +97,11 @@ class GreetedLine(PacedLine):
             self._reject(Verdict.OLD_VERSION)  # any reception makes a TLS client fail quickly
         elif len(received) >= GREETING.size + HELLO_BYTES:
             hello = received[GREETING.size :]
-            verdict = self._judge(Greeting._make(GREETING.unpack_from(received)), hello)
+            greeting = Greeting._make(GREETING.unpack_from(received))
+            verdict = self._judge(greeting, hello)
             if verdict is Verdict.ACCEPTED:
                 self._first_bytes = None
+                self._client_version = greeting.version
                 self._transport.write(RECEPTION.pack(*Reception(MARK, VERSION, verdict)))
                 super().data_received(hello)
             else:

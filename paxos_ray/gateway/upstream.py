@@ -42,6 +42,8 @@ class Upstream(ABC):
         self.name = name
         self.problem: str | None = f"it has not reached island {name!r} yet"
         """Why the gateway is not ready, or None if it is."""
+        self.silent_s = 0.0
+        """For how long an embedded island's worker has not responded on an open connection."""
         self.is_checked = asyncio.Event()
         """Set once the island has been looked for."""
 

@@ -55,7 +55,7 @@ class LineEnd(asyncio.Protocol):
         """Return the socket's descriptor, or None if the line is closed."""
         return None if self._transport.is_closing() else self._socket_file
 
-    def _send(self, number: int, kind: int, body: bytes, name: bytes = b"") -> None:
+    def _send(self, number: int, kind: int, body: bytes | memoryview, name: bytes = b"") -> None:
         """Send a frame, after all earlier ones."""
         head = frame_head(number, kind, body, name)
         if len(body) <= _MAX_JOINED_BYTES:

@@ -24,6 +24,12 @@ HELLO: Final = 4
 The server appends the names of the callable methods, separated by spaces.
 """
 
+PART: Final = 5
+"""Bytes to append to the body of the next call or result with this number. See `parts`."""
+
+RECEIPT: Final = 6
+"""Acknowledges the oldest unacknowledged `PART`. Only lines to a gateway use these two kinds."""
+
 _HEAD = struct.Struct(">QQB")
 _SIZE = _HEAD.size
 
@@ -31,7 +37,7 @@ Frame = tuple[int, int, bytes]
 """The call number, frame kind and body."""
 
 
-def frame_head(number: int, kind: int, body: bytes, name: bytes = b"") -> bytes:
+def frame_head(number: int, kind: int, body: bytes | memoryview, name: bytes = b"") -> bytes:
     """Encode the part of a frame before `body`.
 
     For a call, `name` is the method name followed by a zero byte.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections.abc import Callable, Hashable
 from typing import cast
 
 from typing_extensions import override
@@ -13,6 +14,7 @@ from paxos_ray.lines.gateway_protocol import (
     HEARTBEAT_INTERVAL_S,
     MARK,
     OLDEST_VERSION,
+    PARTS_VERSION,
     RECEPTION,
     VERSION,
     Greeting,
@@ -21,7 +23,8 @@ from paxos_ray.lines.gateway_protocol import (
     key_of,
     name_digest,
 )
-from paxos_ray.lines.line import Line
+from paxos_ray.lines.line import Done, Line
+from paxos_ray.lines.parts import PartedFrames
 from paxos_ray.wire.addresses import Endpoint
 from paxos_ray.wire.errors import NotAdmitted, UnknownIsland, UpgradeNeeded, WrongSecret
 from paxos_ray.wire.signing import Credentials
@@ -40,10 +43,38 @@ class GatewayLine(Line):
         super().__init__((endpoint.host, endpoint.port, key_of(credentials)))
         self.failure: Exception = ConnectionError("it closed the connection")
         """Why the line was closed, if that happened before it was ready."""
+        self.on_heartbeat: Callable[[float], None] = lambda silent_s: None
+        """Receives for how many seconds the island's worker has been silent."""
         self._island = island
+        self._parts: PartedFrames | None = None  # None for an older gateway
+        self._lane: Hashable = None  # of the call that is being sent
         self._endpoint = endpoint
         self._reception: bytes | None = b""  # None once the gateway has accepted the greeting
         self._missed_heartbeats = 0
+
+    def call_in_lane(self, lane: Hashable, method: str, argument: bytes, done: Done) -> None:
+        """Like `call`, but let other calls pass this one unless they are in the same lane."""
+        self._lane = lane
+        try:
+            self.call(method, argument, done)
+        finally:
+            self._lane = None
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a large response is arriving."""
+        return bool(self.methods and self._parts is not None and self._parts.incoming)
+
+    @override
+    def _send(self, number: int, kind: int, body: bytes | memoryview, name: bytes = b"") -> None:
+        if self._parts is None or self._lane is None:
+            super()._send(number, kind, body, name)
+        else:
+            self._parts.send(self._lane, number, kind, body, name)
+
+    @override
+    def _on_unrequested(self, body: bytes) -> None:
+        self.on_heartbeat(float(body or 0))
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -59,13 +90,16 @@ class GatewayLine(Line):
             self._reception += data
             if len(self._reception) < RECEPTION.size:
                 return
-            refusal = self._refusal_in(Reception._make(RECEPTION.unpack_from(self._reception)))
+            reception = Reception._make(RECEPTION.unpack_from(self._reception))
+            refusal = self._refusal_in(reception)
             if refusal is not None:
                 self.failure = refusal
                 self.close()
                 return
             data = self._reception[RECEPTION.size :]
             self._reception = None
+            if reception.version >= PARTS_VERSION:
+                self._frames = self._parts = PartedFrames(super()._send)
         if not self._transport.is_closing():
             super().data_received(data)
 
@@ -109,7 +143,7 @@ class GatewayLine(Line):
 
 async def connect_to_gateway(
     island: str, endpoint: Endpoint, ip: str, credentials: Credentials, tls: ssl.SSLContext | None
-) -> Line:
+) -> GatewayLine:
     """Open a line to one of the IP addresses of `endpoint`.
 
     Raises `OSError` if another attempt may succeed. Raises `NotAdmitted`, `UnknownIsland` or

@@ -17,14 +17,20 @@ from paxos_ray.wire.signing import Credentials
 
 MARK: Final = b"paxosgwy"
 
-VERSION: Final = 1
+VERSION: Final = 2
 """The latest version of the protocol. The two ends use the lower of their versions."""
+
+PARTS_VERSION: Final = 2
+"""The first version in which large frames are sent in `parts`."""
 
 OLDEST_VERSION: Final = 1
 """The oldest version that is still supported. It must cover the two previous releases."""
 
 HEARTBEAT_INTERVAL_S: Final = 0.5
-"""How often a gateway sends an empty frame, so that clients can tell silence from a slow call."""
+"""How often a gateway sends frame number 0, so that clients can tell silence from a slow call.
+
+If its body is not empty, it says for how many seconds the island's worker has been silent.
+"""
 
 MAX_MESSAGE_BYTES: Final = 272 << 20
 """The size limit for a call. It leaves space around the largest arguments that an object takes."""

@@ -99,6 +99,7 @@ class Line(LineEnd):
                 continue
             done = self._calls.pop(number, None)
             if done is None:
+                self._on_unrequested(body)
                 continue
             try:
                 if kind == FAILED:
@@ -119,6 +120,9 @@ class Line(LineEnd):
         for future in (self.ready, self.closed):
             if not future.done():
                 future.set_result(None)
+
+    def _on_unrequested(self, body: bytes) -> None:
+        """Handle a frame that is no response to a call."""
 
     def _reject_peer(self) -> None:
         """Close the line because the other end does not have the key."""

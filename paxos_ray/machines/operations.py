@@ -270,6 +270,20 @@ def encode_batch(
     return dumps(body)
 
 
+def encode_batch_head(session: Position, first: int, acknowledged: int) -> bytes:
+    """Encode the start of a `Batch` body, which `encode_batch_tail` completes."""
+    numbers = (pickle.dumps(number, 2)[2:-1] for number in (*session, first, acknowledged))
+    # Nothing here is memoized, so the tail's references stay valid.
+    start = pickle.PROTO, b"\x05", pickle.MARK, pickle.SHORT_BINUNICODE, b"\x05batch"
+    return b"".join((*start, *numbers))
+
+
+def encode_batch_tail(operations: list[Operation]) -> bytes:
+    """Encode a batch's operations before their numbers are known. Raises like `encode_batch`."""
+    _check_batch(0, 0, 1, 0, operations)
+    return b"".join((memoryview(dumps(operations))[2:-1], pickle.TUPLE, pickle.STOP))
+
+
 _SIMPLE_TYPES: frozenset[type] = frozenset({int, str, bytes, bool, type(None)})
 
 

@@ -40,9 +40,9 @@ def attach(
             as a folder. Pass only one of the two.
         secret: The island's secret. Defaults to the `PAXOS_RAY_SECRET` environment variable. If a
             required secret is missing, the first call raises `SecretNeeded`.
-        timeout_s: How long the worker or the gateways may be down or starting, in seconds, before
-            the calls that wait for them raise `NoQuorum`, a subclass of `TimedOut`. As with any
-            timeout, the calls may still take effect. By default, each call waits until its own
+        timeout_s: How long the worker or the gateways may be down, frozen or starting, in seconds,
+            before the calls that wait for them raise `NoQuorum`, a subclass of `TimedOut`. As with
+            any timeout, the calls may still take effect. By default, each call waits until its own
             timeout. A process has one connection per island, so the latest value applies to all its
             handles. Ignored on Ray.
 

@@ -28,6 +28,7 @@ from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.pickling.user_modules import worker_scripts
 from paxos_ray.remote_clients.island_proxy import IslandProxy
 from paxos_ray.remote_clients.remote_client import RemoteClient
+from paxos_ray.remote_clients.worker_silence import UNRESPONSIVE_S, unresponsive_message
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import IslandReplaced, NoQuorum, ProcessForked
 from paxos_ray.wire.signing import Credentials
@@ -84,6 +85,7 @@ class AttachedProxy(IslandProxy):
         """Whether this process is a fork of the one that opened the connection."""
         self._target = target
         self._history: tuple[str, ...] = ()  # see `ClientWelcome`
+        self._has_warned = False  # of the current outage
         link = self._link_class(self.name, self, self._hosts)
         link.unpickle = unpickle
         link.target = target
@@ -181,25 +183,37 @@ class AttachedProxy(IslandProxy):
     @override
     async def _reconnect(self) -> Line:
         began = real_time.monotonic()
-        warning = Deadline(WARN_AFTER_S)
         try:
             while self._error is None:
                 outcome = await self._try_to_connect()
                 if isinstance(outcome, Line):
                     return outcome
-                outage = Outage(outcome, self._is_overdue(began))
-                outages[self.client.link, None] = outage
-                if warning.expired:
-                    log.warning("%s", outcome)
-                    warning = Deadline(None)
-                if outage.is_overdue:
-                    self.client.interrupt(_no_quorum(outage))
-                    wake_run_waits(self.client)  # the next round interrupts their reads
-                self._expire_queued(outage.is_overdue)
+                self._note_outage(outcome, began)
                 await self._wait_to_retry()
             raise self._error
         finally:
             self._end_outages()
+
+    def _note_silence(self, silent_s: float) -> None:
+        """Treat a connected worker as unreachable for as long as it is silent."""
+        if silent_s >= UNRESPONSIVE_S and self.running:
+            description = unresponsive_message(self.name, self.owner.pid)
+            self._note_outage(description, real_time.monotonic() - silent_s)
+        else:
+            outages.pop((self.client.link, None), None)
+
+    def _note_outage(self, description: str, began: float) -> None:
+        key = self.client.link, None
+        if key not in outages:
+            self._has_warned = False
+        outage = outages[key] = Outage(description, self._is_overdue(began))
+        if not self._has_warned and real_time.monotonic() - began >= WARN_AFTER_S:
+            log.warning("%s", description)
+            self._has_warned = True
+        if outage.is_overdue:
+            self.client.interrupt(_no_quorum(outage))
+            wake_run_waits(self.client)  # the next round interrupts their reads
+        self._expire_queued(outage.is_overdue)
 
     @abstractmethod
     async def _try_to_connect(self) -> Line | str:

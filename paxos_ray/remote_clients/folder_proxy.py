@@ -17,7 +17,8 @@ from paxos_ray.embedding.owner_socket import Address
 from paxos_ray.lines.line import Line
 from paxos_ray.remote_clients.attached_proxy import POLL_INTERVAL_S, AttachedProxy, Target
 from paxos_ray.remote_clients.stored_folder import StoredFolder
-from paxos_ray.retry import Deadline
+from paxos_ray.remote_clients.worker_silence import follow_silence
+from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.version import __version__
 
@@ -81,6 +82,7 @@ class FolderProxy(AttachedProxy):
                 return no_worker_message(self.name, self.directory, owner)
             self._accept(owner, ClientWelcome._make(fields), f"in {self.directory.parent}")
             on_failure.pop_all()
+        spawn(follow_silence(line, self._note_silence, probes_idle=False))
         return line
 
 

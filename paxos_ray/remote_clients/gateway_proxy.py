@@ -8,8 +8,8 @@ import random
 import socket
 import ssl
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
-from functools import cached_property
+from contextlib import ExitStack
+from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 from typing_extensions import override
@@ -18,22 +18,19 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.forks import delaying_forks
 from paxos_ray.client.interfaces import CallFailed
-from paxos_ray.client.response import Response
-from paxos_ray.embedding.command_calls import ATTACH, ClientWelcome
-from paxos_ray.embedding.gateway_calls import GatewayWelcome
+from paxos_ray.embedding.command_calls import ATTACH, CALL, ClientWelcome, Request
+from paxos_ray.embedding.gateway_calls import GatewayWelcome, lane_of
 from paxos_ray.embedding.owner_finder import introduce
 from paxos_ray.embedding.owner_record import Owner
-from paxos_ray.fork_safety import renew_property_locks
-from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, connect_to_gateway
-from paxos_ray.lines.gateway_protocol import MAX_MESSAGE_BYTES
+from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, GatewayLine, connect_to_gateway
 from paxos_ray.lines.line import Line
+from paxos_ray.local.server import Done
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.errors import TooLarge
-from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.pickling.other_pythons import other_pythons
 from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target
+from paxos_ray.remote_clients.gateway_client import GatewayClient
 from paxos_ray.remote_clients.gateway_link import GatewayLink, GatewayValueStores
-from paxos_ray.remote_clients.remote_client import RemoteClient
+from paxos_ray.remote_clients.island_proxy import on_response
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.addresses import Endpoint, parse_gateway
 from paxos_ray.wire.errors import (
@@ -53,7 +50,6 @@ REJECTION_S = 5.0
 """How long calls fail after a first connection was rejected, before handles try again."""
 
 _END_SESSION_TIMEOUT_S = 1.0
-_MAX_OPERATION_BYTES = MAX_MESSAGE_BYTES - (8 << 20)  # leaves space for the rest of its batch
 
 
 class _Candidate(NamedTuple):
@@ -61,24 +57,6 @@ class _Candidate(NamedTuple):
     ip: str
 
 
-class _GatewayClient(RemoteClient):
-    """Rejects a call that is too large for a gateway, since it would block its session forever."""
-
-    @override
-    def _route(self, operation: Operation, response: Response[Any], is_query: bool) -> None:
-        size = 0
-        if response.weight > _MAX_OPERATION_BYTES // 8:  # a weight is only an estimate
-            with suppress(Exception):  # the session reports a call that cannot be pickled
-                size = len(pickle.dumps(operation, 5))
-        if size > _MAX_OPERATION_BYTES:
-            self.flow_control.leave(response.weight, 1)
-            why = f"the call has {size:,} bytes, but a gateway takes {_MAX_OPERATION_BYTES:,}"
-            response.set_error(TooLarge(f"{why}: split it, or use a large map"))
-        else:
-            super()._route(operation, response, is_query)
-
-
-@renew_property_locks
 class GatewayProxy(AttachedProxy):
     """Connects to any gateway at the target's URL that can reach the island.
 
@@ -87,7 +65,8 @@ class GatewayProxy(AttachedProxy):
     """
 
     _link_class = GatewayLink
-    _client_class = _GatewayClient
+    _client_class = GatewayClient
+    client: GatewayClient
 
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
         self._address = parse_gateway(target.location)
@@ -109,6 +88,14 @@ class GatewayProxy(AttachedProxy):
             self.client.leave_session(_END_SESSION_TIMEOUT_S)
 
     # -- in the event loop --------------------------------------------------------------------
+
+    @override
+    def send(self, request: Request, done: Done) -> None:
+        line, lane = self._line, lane_of(request)
+        if lane is None or not isinstance(line, GatewayLine) or not line.methods or self._error:
+            super().send(request, done)
+        else:
+            line.call_in_lane(lane, CALL, pickle.dumps(tuple(request)), partial(on_response, done))
 
     @override
     async def _try_to_connect(self) -> Line | str:
@@ -177,6 +164,8 @@ class GatewayProxy(AttachedProxy):
             other_pythons.add(welcome.python)
         self._last_used = candidate
         self._backoff.reset()
+        line.on_heartbeat = self._note_silence
+        self.client.use_line(line)
         return line
 
     @cached_property

@@ -74,9 +74,6 @@ KNOWN_FAULTS = {
     "a limiter accepts new keys on a full island, however many it has": lambda cell: (
         cell.usage.bind is LimiterNewKey
     ),
-    "calls to a frozen worker ignore the timeout_s of attach": lambda cell: (
-        cell.scenario is outage_timeout
-    ),
 }
 """The faults, each with the condition for the cells that it breaks."""
 

@@ -46,6 +46,9 @@ def test_a_gateway_serves_the_recorded_client(recorded):
         peer.socket.sendall(recorded["calls"])
         until(lambda: len(local.island.calls) == len(bodies))
         assert [request for request, _ in local.island.calls] == list(map(pickle.loads, bodies))
+        if "staged" in recorded:  # a write that is staged in two parts
+            peer.socket.sendall(recorded["staged"])
+            until(lambda: local.island.calls[-1][0] == ("write", (b"head and tail",), None))
 
 
 def test_a_client_attaches_to_the_recorded_gateway(recorded):

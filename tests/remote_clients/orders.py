@@ -26,6 +26,9 @@ class Order:
         self.total += count
         return self.total
 
+    def echo(self, value):
+        return value
+
     def reserve(self, item: Item):
         if item.name == "anchor":
             raise OutOfStock(item)

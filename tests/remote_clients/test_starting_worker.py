@@ -137,7 +137,7 @@ def test_a_worker_that_freezes_while_starting_is_also_overdue(shop):
         order.add(timeout_s=0.1)
     shop.worker.send_signal(signal.SIGSTOP)
     shop.attach(timeout_s=1)
-    with pytest.raises(NoQuorum, match=STARTING):
+    with pytest.raises(NoQuorum, match=f"{STARTING}|is not responding"):
         order.add.remote().result(SOON_S)
 
 
