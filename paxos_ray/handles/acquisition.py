@@ -241,12 +241,20 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
             answer, status = yield from _final_status(spec, response, confirm)
             if status.state == "held":
                 accepted = yield from spec.accept(answer, status)
-                if accepted is not None:
+                if accepted is None:
+                    response = None
+                    continue
+                try:
                     if spec.give_back is not None:
                         yield from _start_holding(spec, answer[1], lease)
+                except NotHeld:
+                    if answer[0] or not spec.is_kept_alive:
+                        raise
+                    status = _pass_over(spec, answer[1])
+                else:
                     return answer, accepted.payload
-                response = None
-                continue
+            elif status is LOST and spec.is_kept_alive and lease.left_s(1.0) < 0:
+                status = _pass_over(spec, answer[1])
             response = None
             if is_probe and status is WAITING and client.seen is not None:
                 continue
@@ -273,6 +281,13 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
 
 def _id_of(spec: RequestSpec[Any], number: int) -> GrantId:
     return GrantId(spec.handle.machine.kind, spec.handle.name, number)
+
+
+def _pass_over(spec: RequestSpec[Any], number: int) -> RequestStatus:
+    """Give up a grant that ended before its first renewal. Its waiter loses only its place."""
+    if (grant := Grant.find(spec.handle.client, _id_of(spec, number))) is not None:
+        grant.forget()
+    return PASSED_OVER
 
 
 def _start_holding(spec: RequestSpec[Any], number: int, lease: Lease) -> Steps[None]:
@@ -376,6 +391,8 @@ def _final_status(
     is_certain = (
         not spec.ends_with_session or real_time.monotonic() - began < SESSION_LEAST_MS / 1000
     )
+    # The first renewal confirms a kept lease. Unlike `cancel`, it does not wait for an upload.
+    is_certain = is_certain or spec.is_kept_alive
     # A recovery may have lost the request and assigned its number to another one.
     is_certain = is_certain and _epoch_of(spec.handle.client) == epoch
     if status is OBJECT_RETIRED or (status.state == "held" and is_certain and confirm is None):

@@ -3,12 +3,14 @@
 import asyncio
 import os
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
 import paxos_ray
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.wire.settings import SESSION_LEAST_MS
 from tests.remote_clients.shop import Shop
 from tests.support.gateways import disconnect
 from tests.support.slow_link import MBIT_16, slow_link
@@ -88,6 +90,20 @@ def test_a_renewal_waits_for_little_of_a_transfer(served, link, transfer):
         transferred.result()
     assert link.carried_bytes > len(VALUE)
     assert max(waited_bytes) < 2 * MBIT_16
+
+
+def test_a_kept_lease_that_is_granted_during_an_upload_does_not_wait_for_it(served, link):
+    far, near = attach_through(link, served), served.attach().lock("granted")
+    token = near.acquire()
+    with ThreadPoolExecutor() as pool:
+        acquired = pool.submit(far.lock("granted").acquire, lease_ms=60_000, keep_alive=True)
+        until(near.waiters)
+        time.sleep(SESSION_LEAST_MS / 1_000)  # a session cannot have ended during a shorter wait
+        upload = far.map("values").put.remote("granted", VALUE)
+        near.release(token)
+        acquired.result(SOON_S)
+        assert link.carried_bytes < len(VALUE)
+    upload.result(SOON_S)
 
 
 @pytest.mark.parametrize("transfer", [put_large_value, write, take])

@@ -12,7 +12,7 @@ from paxos_ray import NotHeld, embed, testing
 from paxos_ray.handles import acquisition
 from paxos_ray.handles.grants import Grant
 from paxos_ray.machines.level import Feature
-from tests.support.soon import SOON_S, until
+from tests.support.soon import SOON_S, until, waiting_watches
 
 BLOCKS = {"lock": "held", "semaphore": "held", "election": "leading", "queue": "taking"}
 each_kind = pytest.mark.parametrize("kind", BLOCKS)
@@ -178,6 +178,26 @@ def test_a_waiter_whose_loop_was_blocked_is_passed_over_and_asks_again(
     else:
         assert handle.usage() == [("", 2, 0)]
     assert "has lost" not in caplog.text
+
+
+@pytest.mark.parametrize("is_watching", [False, True])
+def test_a_waiter_whose_lease_ended_before_it_noticed_asks_again(embedded, is_watching):
+    lock = embedded.lock("x")
+    first = lock.acquire()
+
+    async def scenario():
+        waiting = asyncio.ensure_future(lock.acquire_async(lease_ms=2_000, keep_alive=True))
+        await asyncio.sleep(0)
+        if is_watching:
+            await asyncio.to_thread(until, lambda: waiting_watches(embedded))
+        ((ticket, *_),) = until(lock.waiters)
+        lock.release(first)
+        until(lambda: lock.state(ticket)[0] == "gone")  # blocks the waiter's loop
+        return ticket, await asyncio.wait_for(waiting, SOON_S)
+
+    ticket, token = asyncio.run(scenario())
+    assert token > ticket
+    assert [grant.id.number for grant in Grant.of_object(lock.client, "x")] == [token]
 
 
 @pytest.mark.parametrize("callback", ["set", "cancel"])
