@@ -124,6 +124,19 @@ class Network:
         finally:
             self._iptables(*table, "--flush", "FORWARD")
 
+    @contextmanager
+    def throttled(self, machine: int, kbit_s: int) -> Iterator[None]:
+        """Limit a machine's bandwidth in each direction within the context."""
+        ends = (self.namespace(machine), "eth0"), (self.namespace(HUB), f"port{machine}")
+        bucket = "tbf", "rate", f"{kbit_s}kbit", "burst", "16kb", "latency", "200ms"
+        for namespace, device in ends:
+            _run("tc", "-n", namespace, "qdisc", "add", "dev", device, "root", *bucket)
+        try:
+            yield
+        finally:
+            for namespace, device in ends:
+                _run("tc", "-n", namespace, "qdisc", "delete", "dev", device, "root")
+
     def confine(self, machine: int, port: int) -> None:
         """Let a machine send nothing but TCP traffic to this port of the others."""
         source = "--source", address(machine)
@@ -132,7 +145,7 @@ class Network:
         self._iptables("-A", "FORWARD", *source, "--jump", "DROP")
 
     def heal(self) -> None:
-        """Remove all network faults except those from `losing`."""
+        """Remove all network faults except those from `losing` and `throttled`."""
         self._iptables("--flush", "FORWARD")
 
     def _filter(self, what: str, sender: int, receiver: int) -> None:
