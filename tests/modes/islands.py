@@ -130,7 +130,8 @@ class RaySite(Site):
         status = self._await_whole()
         pids = [deputy.__ray_call__.remote(lambda _: os.getpid()) for deputy in self._deputies()]
         citizens = [citizen.pid for citizen in status.citizens]
-        return [status.coordinator_pid, *ray.get(pids, timeout=SOON_S), *citizens]
+        # The deputy stops first and continues last, so that it does not act for the coordinator.
+        return [*ray.get(pids, timeout=SOON_S), status.coordinator_pid, *citizens]
 
     def _deputies(self):
         return actors_of(self.name, DEPUTY).values()
