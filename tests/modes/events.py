@@ -244,10 +244,11 @@ def freeze_the_island(scene):
     held, target = scene.enter(), scene.new_target()
     target.allow()
     yield Act.FREEZE
-    target.start(SHORT_TIMEOUT_S)
+    knows_of_outage = scene.place is TEST_ISLAND  # so its calls fail even without a timeout
+    target.start(None if knows_of_outage else SHORT_TIMEOUT_S)
     yield Act.CATCH_UP
     outcome = scene.caller.outcome()
-    if scene.place is TEST_ISLAND:
+    if knows_of_outage:
         expect_error(outcome, NoQuorum)
     else:
         expect_timeout(scene, outcome)
