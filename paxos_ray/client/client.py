@@ -315,6 +315,15 @@ class Client(IslandClient):
             self._wake.from_loop()
         return True
 
+    def submit_first(self, operation: Operation, response: Response[Any]) -> bool:
+        """Submit a write ahead of those that have not been sent yet. See `submit`."""
+        if self._closed is not None:
+            return False
+        self.flow_control.force(response.weight)
+        self._calls.waiting.appendleft((operation, response))
+        self._wake.from_loop()
+        return True
+
     def check_doubted_session(self) -> None:
         """Send a keepalive from the event loop. See `ClientSession.trusted_until`."""
         self._wake.from_loop()

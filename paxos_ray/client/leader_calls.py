@@ -209,7 +209,7 @@ class LeaderCalls:
             self.is_distant and bool(self.waiting) and self.waiting[0][1].weight >= LARGE_BYTES
         )
         wall_time = self._wall_clock()
-        is_doubted = session and wall_time > session.trusted_until and not session.grants
+        is_doubted = session and wall_time > session.trusted_until and not session.may_hold
         is_unstaged = self.stages_large and self.waiting and self._is_unstaged(self.waiting[0][1])
         must_wait = is_doubted or is_unstaged
         if session is None:

@@ -146,12 +146,19 @@ class ClientSession:
         """When the session becomes *doubted*, on the wall clock, which counts a machine's sleep.
 
         New writes then wait for a keepalive. If the session has expired, they go to the next one
-        instead of raising `OutcomeUnknown`. A session with grants is never doubted, because its
-        writes may depend on what it has lost.
+        instead of raising `OutcomeUnknown`. A session that `may_hold` something is never doubted,
+        because its writes may depend on what it has lost.
         """
         self.grants: dict[Hashable, SessionGrant] = {}  # any thread may change it
+        self.has_untracked = False
+        """Whether it ever asked for something that `grants` omits, such as an ephemeral key."""
         self._next = 1
         self._dropped = (0, 0)  # see `dropped`
+
+    @property
+    def may_hold(self) -> bool:
+        """Whether the session may own anything, as far as this process knows."""
+        return self.has_untracked or bool(self.grants)
 
     def new(
         self,

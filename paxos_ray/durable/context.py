@@ -25,6 +25,7 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.replay.step_identity import digest_of
 from paxos_ray.handles.acquisition import GrantingHandle
 from paxos_ray.handles.background import call_until_answered, in_background
+from paxos_ray.handles.grants import Grant, GrantId
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Call, Message, too_many_messages
 from paxos_ray.machines.actors.schema.cron_rows import scheduled_ms
@@ -605,7 +606,14 @@ class ActorContext(CallingContext):
 
         async def check(handle: GrantingHandle, token: int) -> None:
             state, _ = await call_until_answered(handle.state, token)
-            if state == "granted":
+            grant = Grant.find(handle.client, GrantId(handle.machine.kind, handle.name, token))
+            if state != "gone" and grant is not None and grant.is_kept_alive:
+                self._group.warn(
+                    f"{name} failed without releasing its grant from a {type(handle).__name__}. "
+                    "Its host keeps renewing the lease, so later attempts may wait forever. Use "
+                    "keep_alive only in a `with` block"
+                )
+            elif state == "granted":
                 self._group.warn(
                     f"{name} failed without releasing a {type(handle).__name__}. Its host still "
                     "holds it, so later attempts may wait forever. Release it with revoke, and "

@@ -14,6 +14,7 @@ from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.handles.background import await_answer, call_until_answered, in_background
+from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.grants import Grant, GrantId, Lease
 from paxos_ray.handles.keep_alive import check_level, keep_alive
 from paxos_ray.handles.loss_watch import OnLost, check_callback, known_lease, watch_grant
@@ -28,6 +29,7 @@ from paxos_ray.handles.steps import (
     next_change,
     send,
 )
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import MachineError, NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.registry import RETIRED
@@ -253,8 +255,9 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                     status = _pass_over(spec, answer[1])
                 else:
                     return answer, accepted.payload
-            elif status is LOST and spec.is_kept_alive and lease.left_s(1.0) < 0:
-                status = _pass_over(spec, answer[1])
+            elif status is LOST and spec.is_kept_alive:
+                if lease.left_s(1.0) < 0 or not client.link.has_real_time:  # it may have expired
+                    status = _pass_over(spec, answer[1])
             response = None
             if is_probe and status is WAITING and client.seen is not None:
                 continue
@@ -310,7 +313,11 @@ def _start_holding(spec: RequestSpec[Any], number: int, lease: Lease) -> Steps[N
 
 def acquire(spec: RequestSpec[T]) -> Steps[T]:
     """Make a request, wait for the grant and return its value. See `obtain`."""
-    return spec.value(*(yield from obtain(spec)))
+    context = current_context.get()
+    answer, payload = yield from obtain(spec)
+    if spec.is_kept_alive and isinstance(context, HandleContext):
+        context._note_grant(spec.handle, answer[1])
+    return spec.value(answer, payload)
 
 
 def retry_on_event(

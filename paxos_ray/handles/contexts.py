@@ -7,7 +7,8 @@ interface for actor and run handles.
 
 from __future__ import annotations
 
-from paxos_ray.handles.acquisition import GrantingHandle
+from typing import Any
+
 from paxos_ray.handles.sending import Message
 
 
@@ -26,8 +27,8 @@ class HandleContext:
         """
         raise NotImplementedError
 
-    def _note_grant(self, handle: GrantingHandle, token: int) -> None:
-        """Record that the caller acquired a lock or permits without a lease or `with` block.
+    def _note_grant(self, handle: Any, token: int) -> None:
+        """Record that the caller acquired a grant that will not expire, without a `with` block.
 
         If the caller then fails without releasing them, its host warns.
         """

@@ -96,6 +96,7 @@ class Grant:
         self._session = session
         self._timer: asyncio.TimerHandle | None = None
         self._overdue: Lease | None = None  # the kept lease that was last reported as late
+        self._was_given_up = False  # whether the holder was told to stop while it may hold this
         self._pid = os.getpid()
 
     @classmethod
@@ -220,8 +221,15 @@ class Grant:
         else:
             what = "lease" if lease_left_s <= 0 else "session"
             self._warn("may lose or have lost", f"its {what} was not renewed in time")
+            self._was_given_up = True
             self._notify()
             self._check()
+
+    def note_survival(self) -> None:
+        """After an automatic renewal, remind a holder that was told to stop to release it."""
+        if self._was_given_up and self.is_tracked and not self.is_releasing:
+            self._was_given_up = False
+            self._warn("still holds", "its lease survived, and is renewed until you release it")
 
 
 class GrantCall:
@@ -270,6 +278,10 @@ class GrantCall:
         action = self._action
         if action is Action.REQUEST:
             is_granted, number, *_ = result
+            if number is not None:
+                earlier = Grant.find(self._client, self._id(number))
+                if earlier is not None and earlier.is_kept_alive:  # its numbers have started over
+                    earlier.lose(OBJECT_RETIRED)
             grant = None if number is None else self._track(number)
             if grant is not None and is_granted:
                 grant.hold(self._lease)

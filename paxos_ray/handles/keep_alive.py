@@ -1,12 +1,12 @@
 """Renews the lease of a holder that passed `keep_alive=True`. See `LeasedObject.keep_alive`.
 
-The renewals bypass flow control, so a backlog of other calls cannot keep them from being queued.
+The renewals bypass flow control and go ahead of the process's unsent writes, which a backlog would
+otherwise delay. They continue until a release is answered, because it waits behind those writes.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final
 
@@ -42,10 +42,17 @@ def keep_alive(handle: Any, id: GrantId, lease_ms: int) -> Steps[Grant]:
     client = handle.client
     if (session := client.session) is not None:
         lease_ms = min(lease_ms, round(1_000 * session.lifetime_s))
-        with suppress(OutcomeUnknown):  # the session has ended, which is handled below
+        try:
             yield from ask(handle._keep_alive, id.number, lease_ms)  # noqa: SLF001 - for handles
             if not client.link.has_real_time:  # a test can skip any time between two renewals
                 yield from ask(handle.renew, id.number, None)
+        except OutcomeUnknown:
+            pass  # the session has ended, which is handled below
+        except NotHeld:
+            raise NotHeld(
+                f"{handle!r}: {id.number} was granted, but was revoked or expired before its first "
+                f"renewal. Is a lease of {lease_ms:,} ms too short?"
+            ) from None
     grant = Grant.find(client, id)
     if grant is None:
         raise NotHeld(f"{handle!r}: {id.number} was granted, but {SESSION_ENDED}")
@@ -66,17 +73,18 @@ async def _keep_renewing(grant: Grant, lease_ms: int) -> None:
     interval_s = RENEW_AFTER * lease_ms / 1_000
     await asyncio.sleep(interval_s)
     while grant.is_tracked:
-        if not grant.is_releasing:  # if the release fails, renewals resume
-            response: Response[Any] = Response(weigh(operation))
-            call = GrantCall(grant.client, operation)
-            if not grant.client.submit(operation, response, is_query=False):
-                return
-            call.follow(response)
-            try:
-                await await_answer(response)
-            except MachineError:  # the name may now belong to another kind of object
-                if not grant.is_releasing:
-                    grant.lose(UNEXPLAINED)
-            except PaxosError:
-                pass  # if the session has ended, the grant knows
+        response: Response[Any] = Response(weigh(operation))
+        call = GrantCall(grant.client, operation)
+        if not grant.client.submit_first(operation, response):
+            return
+        call.follow(response)
+        try:
+            await await_answer(response)
+        except MachineError:  # the name may now belong to another kind of object
+            if not grant.is_releasing:
+                grant.lose(UNEXPLAINED)
+        except PaxosError:
+            pass  # if the session has ended, the grant knows
+        else:
+            grant.note_survival()
         await asyncio.sleep(interval_s)

@@ -329,7 +329,7 @@ def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:
     """Acquire a grant, recording it if it would outlive a failed actor method or step."""
     context = current_context.get()
     token = yield from acquire(spec)
-    if isinstance(context, HandleContext) and (lease_ms is None or spec.is_kept_alive):
+    if isinstance(context, HandleContext) and lease_ms is None:
         context._note_grant(spec.handle, token)
     return token
 

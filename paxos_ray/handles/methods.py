@@ -320,7 +320,7 @@ class Method(Identified, Generic[T]):
         if call is not None:
             call.follow(response)
         if is_followed(self._method):
-            note_call(self._client.island_id, operation, response)
+            note_call(self._client, operation, response)
         return response
 
     async def _send_async(self, operation: Operation) -> Response[T]:
@@ -336,7 +336,7 @@ class Method(Identified, Generic[T]):
         if call is not None:
             call.follow(response)
         if is_followed(self._method):
-            note_call(self._client.island_id, operation, response)
+            note_call(self._client, operation, response)
         return response
 
     def _send_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[Any]:

@@ -35,6 +35,14 @@ class _TakesPeriod(ChangeMethod[P, R]):
         return super().arguments(client, args, {})
 
 
+class _AwaitsOffer(ChangeMethod[P, R]):
+    """A form of `acquire`, whose errors name the method that the user called."""
+
+    def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        accepted, _ = Machine.changes["acquire"].accept(args[1:])
+        return args[0], *accepted
+
+
 class RateLimiter(GrantingHandle):
     """A quota that all processes share: at most `rate` is granted in any window of `period_s`.
 
@@ -77,7 +85,7 @@ class RateLimiter(GrantingHandle):
     state = QueryMethod(Machine.state)
 
     _ask = ChangeMethod(Machine.acquire)
-    _await_offer = ChangeMethod(Machine.await_offer)
+    _await_offer = _AwaitsOffer(Machine.await_offer)
     _claim = ChangeMethod(Machine.claim)
     _estimate = ChangeMethod(Machine.estimate)
     _report = ChangeMethod(Machine.report)

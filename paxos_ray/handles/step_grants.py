@@ -8,9 +8,10 @@ island.
 from __future__ import annotations
 
 import threading
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
+from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step
@@ -75,13 +76,16 @@ step_grants: dict[object, _StepGrants] = {}
 _lock = module_lock(globals(), "_lock", threading.RLock)
 
 
-def note_call(island: IslandId, operation: Operation, response: Response[Any]) -> None:
+def note_call(client: Client, operation: Operation, response: Response[Any]) -> None:
     """Record that this process sent a call to a method for which `is_followed` is true."""
+    plain = declaration_of(operation[1])  # a call with an idempotency key holds nothing
+    if plain.role.holds_if is not None and plain.holds(operation[2]):
+        _mark_session(client.core, response)
     step = current_step.get()
     if step is None and not step_grants:
         return
     name, method, arguments = without_key(operation)
-    object = _Object(island, name, method.partition(".")[0])
+    object = _Object(client.island_id, name, method.partition(".")[0])
     declaration = declaration_of(method)
     role = declaration.role
     with _lock:
@@ -121,6 +125,14 @@ def end_step(step: object) -> list[str]:
     with _lock:
         grants = step_grants.pop(step, None)
         return [] if grants is None else grants.kinds()
+
+
+def _mark_session(client: Client, response: Response[Any]) -> None:
+    """Record that the session of this call may own a key or a place. It may not be open yet."""
+    if (session := client.session) is not None:
+        session.has_untracked = True
+    if not response.done():
+        response.when_done(partial(_mark_session, client, response))
 
 
 def _give_back(step: object, object: _Object, id: Any) -> None:

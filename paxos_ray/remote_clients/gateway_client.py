@@ -84,8 +84,17 @@ class GatewayClient(RemoteClient):
             return
         super()._route(operation, response, is_query)
         if _action_of(operation[1]) is Action.RENEW:
-            self._calls.renewals.add(response)
-            self._loop.call_later(OVERTAKE_AFTER_S, self._overtake, operation, response)
+            self._hurry(operation, response)
+
+    @override
+    def submit_first(self, operation: Operation, response: Response[Any]) -> bool:
+        if is_submitted := super().submit_first(operation, response):
+            self._hurry(operation, response)
+        return is_submitted
+
+    def _hurry(self, renewal: Operation, response: Response[Any]) -> None:
+        self._calls.renewals.add(response)
+        self._loop.call_later(OVERTAKE_AFTER_S, self._overtake, renewal, response)
 
     def _overtake(self, renewal: Operation, response: Response[Any]) -> None:
         """Send a waiting renewal now, unless an earlier call concerns the same grant."""

@@ -163,3 +163,10 @@ def test_a_large_write_survives_a_lost_connection(served, link):
     link.cut()
     paxos_ray.gather(*responses).result(SOON_S)
     assert [parts.get(index) for index in range(3)] == [VALUE, b"small", VALUE[::-1]]
+
+
+def test_a_kept_lease_lasts_until_its_release_has_waited_for_a_transfer(served, link):
+    far = attach_through(link, served)
+    with far.lock("leaving").held(lease_ms=4_000, keep_alive=True):  # it raises if the lock is lost
+        stored = far.map("values").put.remote("protected", VALUE)
+    assert stored.done()

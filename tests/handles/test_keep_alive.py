@@ -12,9 +12,11 @@ from paxos_ray import NotHeld, embed, testing
 from paxos_ray.handles import acquisition
 from paxos_ray.handles.grants import Grant
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import REGISTRY
 from tests.support.soon import SOON_S, until, waiting_watches
 
 BLOCKS = {"lock": "held", "semaphore": "held", "election": "leading", "queue": "taking"}
+ACQUISITIONS = {"lock": "acquire", "semaphore": "acquire", "election": "campaign", "queue": "take"}
 each_kind = pytest.mark.parametrize("kind", BLOCKS)
 
 
@@ -74,7 +76,7 @@ def test_a_lease_is_renewed_until_the_block_ends(embedded, kind, is_async):
 @each_kind
 def test_a_test_island_keeps_the_lease_until_its_length_after_the_session(island, kind):
     handle, block = block_of(island, kind, lease_ms=5_000)
-    with pytest.raises((NotHeld, paxos_ray.OutcomeUnknown)), block:  # noqa: PT012 - it is the exit that raises
+    with pytest.raises(NotHeld), block:  # noqa: PT012 - it is the exit that raises
         island.advance(86_400_000)
         island.end_session()
         island.advance(4_999)
@@ -127,6 +129,7 @@ def test_renewals_continue_after_an_outage_that_the_lease_survived(embedded, cap
         resume.set()
         until(lambda: grant.lease.began > late.began + 2)
     lock.release(token)
+    assert ("is renewed until you release it" in caplog.text) == has_callback
     assert caplog.text.count("has probably lost") <= 2
 
 
@@ -218,3 +221,79 @@ def test_a_callback_that_exits_gets_a_warning(island, caplog):
     island.lock("x").acquire(on_lost=sys.exit)
     island.end_session()
     until(lambda: "called sys.exit, which ended only the callback's thread" in caplog.text)
+
+
+def test_a_renewal_goes_ahead_of_the_holder_s_own_backlog(embedded):
+    lock = embedded.lock("x")
+    lock.acquire(lease_ms=5_000, keep_alive=True)
+    client, resume = lock.client, threading.Event()
+    client.link._server.thread.inspect(lambda _: resume.wait(SOON_S))
+    try:
+        (grant,) = Grant.of_object(client, "x")
+        until(lambda: grant.renewals)  # the next renewal is queued only after this one
+        responses = [embedded.counter("n").increment.remote() for _ in range(20_000)]
+        ahead = []
+        submit = client.submit_first
+
+        def noting(operation, response):
+            is_queued = submit(operation, response)
+            ahead.append([pending for _, pending in client._calls.waiting].index(response))
+            return is_queued
+
+        client.submit_first = noting
+    finally:
+        resume.set()
+    assert responses[-1].result(SOON_S) == 20_000
+    assert set(until(lambda: ahead)) == {0}
+
+
+def test_a_recreated_lock_does_not_inherit_the_renewals(embedded):
+    lock = embedded.lock("x")
+    lock.acquire(lease_ms=50_000, keep_alive=True)
+    (old,) = Grant.of_object(lock.client, "x")
+    lock.client.write((REGISTRY, "retire", ("x",))).result()  # as another process would
+    assert lock.acquire() == 1
+    until(old.renewing.done)
+    assert lock.holder()[2] is None
+
+
+class Worker:
+    def fail(self, kind):
+        handle = getattr(paxos_ray.context().island, kind)("x")
+        if kind == "queue":
+            handle.put("job")
+        getattr(handle, ACQUISITIONS[kind])(lease_ms=5_000, keep_alive=True)
+        raise ConnectionError
+
+
+@each_kind
+def test_a_failed_method_that_leaves_a_kept_lease_gets_a_warning(island, kind, caplog):
+    with pytest.raises(ConnectionError):
+        island.actors("workers", Worker)["a"].fail(kind)
+    until(lambda: "Its host keeps renewing the lease" in caplog.text)
+
+
+def test_ending_a_test_island_s_session_tells_the_holder(island):
+    lost = threading.Event()
+    island.lock("x").acquire(lease_ms=5_000, keep_alive=True, on_lost=lost.set)
+    island.end_session()
+    assert lost.wait(SOON_S)
+
+
+def test_a_paused_waiter_that_missed_its_lease_asks_again(island):
+    lock = island.lock("x")
+    token = lock.acquire()
+
+    async def scenario():
+        waiting = asyncio.ensure_future(lock.acquire_async(lease_ms=5_000, keep_alive=True))
+        await asyncio.to_thread(until, lock.waiters)
+        lock.release(token)
+        island.advance(5_000)  # while the waiter's loop is blocked
+        return await asyncio.wait_for(waiting, SOON_S)
+
+    assert asyncio.run(scenario()) == token + 2
+
+
+def test_a_limiter_s_error_names_the_method_that_was_called(embedded):
+    with pytest.raises(paxos_ray.InvalidArguments, match=r"^acquire: amount"):
+        embedded.rate_limiter("x", 1, period_s=1).acquire(-1)

@@ -75,3 +75,19 @@ def test_a_holder_does_not_write_without_its_lock(shop):
         response = island.counter("sold").increment.remote()
     with pytest.raises(paxos_ray.OutcomeUnknown):
         response.result(SOON_S)
+
+
+@pytest.mark.folder_only
+@pytest.mark.parametrize("holding", ["key", "transaction", "barrier"])
+def test_the_owner_of_a_key_or_a_place_does_not_write_without_it(shop, holding):
+    shop.start_worker(session_ms=SESSION_MS)
+    island = shop.attach()
+    {
+        "key": lambda: island.map("owners").put("a", 1, ephemeral=True),
+        "transaction": lambda: island.map("owners").transaction([], [("put", "a", 1, None, True)]),
+        "barrier": lambda: island.barrier("gate").arrive(1, True),
+    }[holding]()
+    with waking_up():
+        response = island.counter("sold").increment.remote()
+    with pytest.raises(paxos_ray.OutcomeUnknown):
+        response.result(SOON_S)

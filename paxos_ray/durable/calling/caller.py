@@ -238,7 +238,7 @@ class ActorCaller:
         was_busy = calls.busy
         queued, session = self._queued, self._session
         wall_time = real_time.wall_time()
-        if queued and session and wall_time > session.trusted_until and not session.grants:
+        if queued and session and wall_time > session.trusted_until and not session.may_hold:
             client.check_doubted_session()
         else:
             for _ in range(len(queued)):  # other threads may add calls meanwhile

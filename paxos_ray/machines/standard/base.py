@@ -29,6 +29,9 @@ MAX_ENDED_PER_ENTRY = 1_000
 The rest end before later entries. The limit applies as of `Feature.PAGED_STATE`.
 """
 
+NO_SESSION = (0, 0)
+"""The owner of a lease that has outlasted its session. It is no session's name, and never ends."""
+
 T = TypeVar("T")
 
 imported_kinds: dict[str, type[Standard]] = {}
@@ -184,7 +187,7 @@ class BySession:
         owned = self._owned.get(session)
         if owned is None:
             self._owned[session] = {key: None}
-            if self._owners is not None:
+            if self._owners is not None and session != NO_SESSION:
                 self._owners.setdefault(session, {})[self._name] = None
         else:
             owned[key] = None
@@ -217,7 +220,8 @@ class BySession:
         """Register `name` in `owners` for each session that owns a key here, now or later."""
         self._owners, self._name = owners, name
         for session in self._owned:
-            owners.setdefault(session, {})[name] = None
+            if session != NO_SESSION:
+                owners.setdefault(session, {})[name] = None
 
 
 Owners = dict[tuple[int, ...], dict[str, None]]

@@ -11,16 +11,13 @@ from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard import roles
-from paxos_ray.machines.standard.base import BySession, Standard, ending_limit, natural
+from paxos_ray.machines.standard.base import NO_SESSION, BySession, Standard, ending_limit, natural
 from paxos_ray.machines.standard.method_spec import change, since
 from paxos_ray.machines.values.argument_kinds import NATURAL, POSITIVE
 from paxos_ray.machines.values.checks import Duration
 
 CANCELLED, GRANTED, GONE, WAITING = "cancelled", "granted", "gone", "waiting"
 """The states of a request, which are also the results of `cancel`."""
-
-NO_SESSION = (0, 0)
-"""The owner of a lease that has outlasted its session. No session has this name."""
 
 
 class LeasedObject(Standard):

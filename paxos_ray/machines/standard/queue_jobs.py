@@ -10,7 +10,7 @@ from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidArguments, QueueFull
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard import roles
-from paxos_ray.machines.standard.base import first, natural, stamp_after
+from paxos_ray.machines.standard.base import first, natural, stamp_after, whole_ms
 from paxos_ray.machines.standard.leases import GONE
 from paxos_ray.machines.standard.method_spec import change, query, since
 from paxos_ray.machines.standard.offers import PASSED, Offers, earliest
@@ -256,7 +256,8 @@ class Jobs(Items[V]):
         """Claim an item. The request is passed over unless its offer is confirmed in `claim_ms`."""
         taken, number, item = self.claim(context, lease_ms)
         if not taken and number is not None:
-            self._offers.expect(number, claim_ms)
+            # Otherwise, a short lease would end each of a dead session's requests separately.
+            self._offers.expect(number, min(claim_ms, whole_ms(lease_ms) or claim_ms))
         return taken, number, item
 
     @since(Feature.LAPSING_OFFERS)

@@ -7,16 +7,18 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, Self
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.encodable import PLACEHOLDER
 from paxos_ray.client.tracing import active_api
 from paxos_ray.core.government import Government
 from paxos_ray.durable.island_actors import HostIsland, IslandActors
 from paxos_ray.durable.workflows.replay.step_identity import target_of
+from paxos_ray.handles.grants import Grant
 from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.local.link import LocalLink
 from paxos_ray.local.stand_ins import standing_in
@@ -27,7 +29,7 @@ from paxos_ray.testing.errors import UnheardError
 from paxos_ray.testing.local.hosts import WatchedHosts
 from paxos_ray.testing.local.plan import Kills, Plan
 from paxos_ray.testing.local.server import LocalServer
-from paxos_ray.wire.errors import shut_down_error
+from paxos_ray.wire.errors import OutcomeUnknown, shut_down_error
 from paxos_ray.wire.events import IslandEvent
 from paxos_ray.wire.settings import SESSION_MS, Limits
 
@@ -178,7 +180,7 @@ class LocalIsland(IslandActors):
 
         Its locks and leases are released. As on a real island, the next write raises
         `OutcomeUnknown`, and later writes open a new session. A durable actor call just opens a new
-        session.
+        session. A lease that is kept alive lasts its length, and its holder is told immediately.
 
         Warns:
             UnheardError: A `session_ended` hook raised an exception.
@@ -186,6 +188,10 @@ class LocalIsland(IslandActors):
         session = self._client.session
         if session is not None:
             _warn_of_errors(partial(self._server.close_session, session.name))
+            grants = session.grants.copy().values()
+            if any(isinstance(grant, Grant) and grant.is_kept_alive for grant in grants):
+                with suppress(OutcomeUnknown):  # in place of the next renewal
+                    self._client.write(PLACEHOLDER).result()
 
     def lose_answer(self) -> None:
         """Apply the next write, but lose its response along with the session.

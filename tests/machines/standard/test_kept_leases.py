@@ -87,3 +87,9 @@ def test_the_previous_level_rejects_it_as_the_previous_release_does(log):
         UnknownMethod, match=r"a lock has no method 'lock\.keep_alive' that changes"
     ):
         caller.change("keep_alive", 1, 500)
+
+
+def test_the_replica_keeps_no_record_of_objects_whose_holder_is_gone(holder, log):
+    holder.change("keep_alive", 1, 500)
+    log.append(encode_close(holder.session), 100)
+    assert (0, 0) not in holder.replica._objects._owners

@@ -122,3 +122,11 @@ def test_a_lapsed_delivery_is_no_attempt_and_a_cancelled_waiter_was_not_passed_o
     assert caller.change("take")[2] == (1, "job", 0, 1)
     caller.change("cancel", ticket := caller.wait())
     assert caller.claim(ticket) == "gone"
+
+
+def test_a_short_lease_does_not_make_each_waiter_cost_a_delay(log):
+    log.append(encode_raise(LEVEL, ()))
+    dead = Caller(log, "queue")
+    tickets = [dead.change("await_offer", CLAIM_MS, 10)[1] for _ in range(2)]
+    dead.free_one()
+    assert dead.states_at(10, *tickets) == "gone gone"
