@@ -346,8 +346,9 @@ def peers(json: Json = None, rounds: int = 5, kills: int = 3) -> None:
 
 @app.command()
 def dead_holders(json: Json = None, kills: int = 5) -> None:
-    """Compare the time from killing a lock's holder to the next grant with etcd's.
+    """Compare the time from the loss of a lock's holder to the next grant with etcd's.
 
+    The holder is a killed actor, a killed client of a gateway or, as root, a driver on a lost node.
     To include etcd, run `apt-get install etcd-server etcd-client` and `pip install grpcio`.
     """
     from benchmarks.peers.dead_holders import measure
