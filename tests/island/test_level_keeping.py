@@ -272,7 +272,7 @@ def test_a_second_interrupt_does_not_end_the_attempt(cluster):
         while not is_delivered.wait(0.05):
             signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
 
-    cluster.set_target = press_again
+    cluster.set_size = press_again
     before = signal.signal(signal.SIGINT, on_signal)
     try:
         assert state_of(cluster.interrupt()) is LevelState.KEPT_TEMPORARILY
