@@ -170,6 +170,9 @@ class RequestSpec(Generic[T]):
         yield from ()
         return status
 
+    def note_confirmation(self) -> None:
+        """Record that the call that confirms the request is about to be sent."""
+
     def status_when_gone(self, cancel_result: str) -> RequestStatus:
         """Return the state of a request that its confirmation found to be gone."""
         return PASSED_OVER if cancel_result == PASSED else LOST
@@ -243,7 +246,8 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
             answer, status = yield from _final_status(spec, response, confirm)
             if status.state == "held":
                 accepted = yield from spec.accept(answer, status)
-                if accepted is None:
+                if accepted is None:  # it may have arrived too late
+                    claim_ms = min(2 * claim_ms, _MAX_CLAIM_MS)
                     response = None
                     continue
                 try:
@@ -406,6 +410,7 @@ def _final_status(
         return answer, status
     # The session may have ended in the meantime, which a client only learns from its next write.
     # This `cancel` is such a write, and changes nothing if the grant still exists.
+    spec.note_confirmation()
     confirmed = yield from _cancel(spec, answer, confirm or spec.handle.cancel, status)
     if confirmed is WAITING and status is not WAITING:
         return answer, SESSION_ENDED

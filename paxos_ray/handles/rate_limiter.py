@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import timedelta
+from math import inf
 from typing import Any
 
 from paxos_ray import real_time
@@ -57,7 +58,7 @@ class RateLimiter(GrantingHandle):
 
     A grant counts until one period after `acquire` returns, even if a failover delayed its
     response. The limiter cannot see delays after that, so call it just before each request. If the
-    process dies as it receives a grant, the period begins when its session ends.
+    process dies as it receives a grant, the period begins three seconds later.
 
     A grant may count for up to 2% longer, plus 1 ms, because grants that are close together are
     counted as a batch. Downtime and clock changes are handled as for a `Limit`, and a restored
@@ -154,6 +155,7 @@ class _QuotaSpec(RequestSpec[None]):
         self._amount = amount
         self._key = key
         self._sent_at = 0.0
+        self._claim_s = inf  # how long after `_sent_at` the island starts the period by itself
 
     @property
     def undo(self) -> StandardCall[Any, Any]:
@@ -161,10 +163,14 @@ class _QuotaSpec(RequestSpec[None]):
         return cancel
 
     def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any]]:
-        self._sent_at = real_time.monotonic()
+        self._sent_at, self._claim_s = real_time.monotonic(), inf
         return self.ask, self._claim
 
+    def note_confirmation(self) -> None:
+        self._sent_at = real_time.monotonic()
+
     def lapsing_request(self, claim_ms: int) -> Request:
+        self._claim_s = claim_ms / 1000
         return Request(self._await_offer, (claim_ms, self._amount, self._key), self._claim)
 
     def status_when_gone(self, cancel_result: str) -> RequestStatus:
@@ -172,7 +178,8 @@ class _QuotaSpec(RequestSpec[None]):
 
     def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
         ticket = answer[1]
-        # The period also begins when the session ends, so a grant must not be used after that.
+        # The period also begins when the session ends or the claim lapses, so a grant must not be
+        # used after that.
         while self._may_have_expired():
             self._sent_at = real_time.monotonic()
             try:
@@ -199,4 +206,5 @@ class _QuotaSpec(RequestSpec[None]):
 
     def _may_have_expired(self) -> bool:
         session = self.handle.client.session
-        return session is None or real_time.monotonic() - self._sent_at >= session.lifetime_s
+        limit_s = 0.0 if session is None else min(session.lifetime_s, self._claim_s)
+        return real_time.monotonic() - self._sent_at >= limit_s

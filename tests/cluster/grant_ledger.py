@@ -153,9 +153,6 @@ class Audit:
 
     def _losses(self) -> Iterator[str]:
         for attempt in self._attempts:
-            # A release waits for earlier uploads without renewing. The work has stopped by then.
-            if attempt.lost - attempt.left > LEASE_S / 2:
-                continue
             since = attempt.entered if attempt.entered < attempt.lost else attempt.asked
             if self._was_healthy(attempt.pid, since, attempt.lost):
                 yield f"a healthy process lost its grant or its request: {attempt}"

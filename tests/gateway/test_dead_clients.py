@@ -61,13 +61,28 @@ def terminate_waiter(served, handle, wait):
 
 
 def test_a_limiter_serves_those_behind_a_dead_waiter(served):
-    # The waiter must get nothing while it lives: an unreported grant lasts as long as its session.
     limiter = served.attach().rate_limiter("api", 5, period_s=3_600)
     limiter.acquire(5)
     has_session = terminate_waiter(served, limiter, 'island.rate_limiter("api").acquire_async()')
     limiter.resize(5, 1)
     for _ in range(10):
         limiter.acquire(timeout_s=SOON_S)
+    assert has_session()
+
+
+def test_a_limiter_serves_those_behind_a_client_that_died_before_its_report(served):
+    limiter = served.attach().rate_limiter("claimed", 5, period_s=1)
+    claimant, has_session = start_client(
+        served,
+        """
+        import os, signal
+        from paxos_ray.handles.rate_limiter import _QuotaSpec
+        _QuotaSpec.accept = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+        island.rate_limiter("claimed").acquire(5)
+        """,
+    )
+    assert claimant.wait(SOON_S) == -signal.SIGKILL
+    limiter.acquire(timeout_s=SOON_S)
     assert has_session()
 
 

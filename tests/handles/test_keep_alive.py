@@ -297,3 +297,21 @@ def test_a_paused_waiter_that_missed_its_lease_asks_again(island):
 def test_a_limiter_s_error_names_the_method_that_was_called(embedded):
     with pytest.raises(paxos_ray.InvalidArguments, match=r"^acquire: amount"):
         embedded.rate_limiter("x", 1, period_s=1).acquire(-1)
+
+
+def test_a_grant_that_arrives_after_its_period_began_is_not_used(embedded, monkeypatch):
+    monkeypatch.setattr(acquisition, "CLAIM_MS", 500)
+    limiter = embedded.rate_limiter("x", 100, period_s=3_600)
+
+    async def scenario():
+        acquiring = asyncio.ensure_future(limiter.acquire_async())
+        with monkeypatch.context() as patch:  # pause the caller before it reads the response
+            patch.setattr(acquisition, "note_wait", lambda _: pause_once(patch))
+            await acquiring
+
+    def pause_once(patch):
+        patch.undo()
+        until(lambda: limiter.usage() and limiter.state(1)[0] == "gone")
+
+    asyncio.run(scenario())
+    assert limiter.usage()[0][1] >= 2, "the late grant counts, and so does its replacement"

@@ -43,11 +43,18 @@ class Offers:
         if (terms := self._terms.get(ticket)) is not None:
             self._lapse_at(ticket, stamp + terms.claim_ms)
 
-    def forget(self, ticket: int) -> None:
-        """Record that a request was claimed or has ended."""
-        terms = self._terms.pop(ticket, None)
-        if terms is not None and terms.lapses is not None:
+    def forget(self, ticket: int) -> int | None:
+        """Record that a request was claimed or has ended. Returns its `claim_ms`, if it had one."""
+        if (terms := self._terms.pop(ticket, None)) is None:
+            return None
+        if terms.lapses is not None:
             del self._by_time[terms.lapses, ticket]
+        return terms.claim_ms
+
+    def give_up(self, numbers: Iterable[int], stamp: int) -> None:
+        """Let the unclaimed requests among one session's numbers lapse now."""
+        if (ticket := min((n for n in numbers if n in self._terms), default=None)) is not None:
+            self._lapse_at(ticket, stamp)
 
     def due(self) -> int | None:
         """Return the stamp at which the next offer lapses, or None."""

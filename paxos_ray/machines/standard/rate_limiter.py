@@ -11,6 +11,9 @@ therefore goes through these stages:
    takes to find out. A request that does not have to wait starts here.
 4. *Used.* The caller reported that it received the grant, or its session ended. The amount counts
    for one period from now, by the same rules as the starts of a `Limit`.
+
+A caller of `await_offer` promises not to use a grant that arrives more than `claim_ms` after it
+sent its latest claim. The grant therefore counts as used after that time, in case it has died.
 """
 
 from __future__ import annotations
@@ -93,7 +96,7 @@ class RateLimiter(Standard):
 
     __slots__ = (
         *("_by_time", "_clock", "_last", "_owned", "_period_ms", "_queues", "_rate", "_requests"),
-        *("_offers", "_usage", "_uses"),
+        *("_claims", "_offers", "_usage", "_uses"),
     )
 
     kind = "rate_limiter"
@@ -107,6 +110,7 @@ class RateLimiter(Standard):
         self._requests: Pages[int, Fields] = Pages()  # plain `Request`s by ticket
         self._uses: Pages[tuple[str, int], Fields] = Pages()  # `(amount,)` by key and clock time
         self._offers = Offers()
+        self._claims = Offers()  # the claimed requests that count as used if no report comes
         # The rest are indexes, which snapshots omit.
         self._usage: Pages[str, Usage] = Pages()
         self._queues: Pages[tuple[str, int], None] = Pages()  # (key, ticket)
@@ -201,7 +205,10 @@ class RateLimiter(Standard):
     ) -> tuple[bool, int | None, int | None]:
         """Request an amount. The request is passed over unless it claims within `claim_ms`."""
         is_granted, ticket, delay_ms = self.acquire(context, amount, key)
-        if not is_granted and ticket is not None:
+        assert ticket is not None
+        if is_granted:
+            self._await_report(context, ticket, claim_ms)
+        else:
             self._offers.expect(ticket, claim_ms)
         return is_granted, ticket, delay_ms
 
@@ -235,7 +242,8 @@ class RateLimiter(Standard):
         if request is None or request.stage == WAITING:
             return self.cancel(context, ticket)
         self._requests[ticket] = tuple(request._replace(stage=CLAIMED))
-        self._offers.forget(ticket)
+        if claim_ms := self._offers.forget(ticket) or self._claims.forget(ticket):
+            self._await_report(context, ticket, claim_ms)
         return GRANTED
 
     @change(roles.USE, ticket=NATURAL)
@@ -332,13 +340,18 @@ class RateLimiter(Standard):
 
     def due(self) -> int | None:
         """Return the stamp at which the oldest use stops counting or an offer lapses, or None."""
+        lapse = earliest(self._offers.due(), self._claims.due())
         if not self._by_time:
-            return self._offers.due()
+            return lapse
         (time_ms, _), _ = self._by_time.first()
-        return earliest(self._clock.stamp_at(time_ms + self._lifetime_ms), self._offers.due())
+        return earliest(self._clock.stamp_at(time_ms + self._lifetime_ms), lapse)
 
     def tick(self, context: Context) -> None:
         """End lapsed offers and the uses older than the period, and serve their keys."""
+        # Each claim has its own time, since its caller may receive the grant until then.
+        for ticket in self._claims.take_lapsed(context.stamp, lambda ticket: (ticket,)):
+            self._offers.give_up(self._siblings(ticket), context.stamp)
+            self._use(context, ticket)
         passed = self._offers.take_lapsed(context.stamp, self._siblings)
         for key in dict.fromkeys([self._end(context, ticket, PASSED).key for ticket in passed]):
             self._serve(context, key)
@@ -350,7 +363,8 @@ class RateLimiter(Standard):
     def snapshot(self) -> Any:
         """Return the rate, period, last ticket, clock, requests, uses and any offers."""
         head = self._rate, self._period_ms, self._last, tuple(self._clock)
-        offers = (self._offers.snapshot(),) if self._offers else ()
+        both = self._offers, self._claims
+        offers = [each.snapshot() for each in both] if any(both) else []
         return *head, Frozen(self._requests), Frozen(self._uses), *offers
 
     def load(self, snapshot: Any) -> None:
@@ -368,8 +382,8 @@ class RateLimiter(Standard):
             assert type(key) is str
             self._add_use(key, natural(time_ms), natural(amount))
         if offers:
-            (terms,) = offers
-            self._offers.load(terms, self._requests.__contains__)
+            for each, terms in zip((self._offers, self._claims), offers, strict=True):
+                each.load(terms, self._requests.__contains__)
 
     @property
     def _lifetime_ms(self) -> int:
@@ -387,6 +401,10 @@ class RateLimiter(Standard):
             self._count(key, counted=request.amount, waiting=-request.amount)
             self._offers.make(ticket, context.stamp)
             context.publish((GRANTED, ticket), ticket)
+
+    def _await_report(self, context: Context, ticket: int, claim_ms: int) -> None:
+        self._claims.expect(ticket, claim_ms)
+        self._claims.make(ticket, context.stamp)
 
     def _siblings(self, ticket: int) -> Iterable[int]:
         return self._owned.of(self._request(ticket).session)
@@ -414,6 +432,7 @@ class RateLimiter(Standard):
         """Remove a request, which then no longer counts."""
         request = Request._make(self._requests.pop(ticket))
         self._owned.remove(request.session, ticket)
+        self._claims.forget(ticket)
         self._offers.forget(ticket)
         if request.stage == WAITING:
             del self._queues[request.key, ticket]

@@ -70,12 +70,13 @@ def test_a_waiter_that_was_passed_over_holds_nothing_and_gets_a_higher_number(ca
     assert slow.wait() > second
 
 
-def test_a_claimed_grant_is_never_passed_over(callers):
-    caller, other = callers
+def test_a_confirmed_delivery_is_never_passed_over(log):
+    log.append(encode_raise(LEVEL, ()))
+    caller, other = Caller(log, "queue"), Caller(log, "queue")
     claimed, unclaimed = caller.wait(), caller.wait()
     other.free_one()
-    assert caller.claim(claimed) in ("taken", "granted")
-    other.change("put", "job") if other.kind == "queue" else other.change("resize", 3, 3_600)
+    assert caller.claim(claimed) == "taken"
+    other.free_one()
     assert caller.states_at(10 * CLAIM_MS, claimed, unclaimed) == "granted gone"
 
 
@@ -130,3 +131,27 @@ def test_a_short_lease_does_not_make_each_waiter_cost_a_delay(log):
     tickets = [dead.change("await_offer", CLAIM_MS, 10)[1] for _ in range(2)]
     dead.free_one()
     assert dead.states_at(10, *tickets) == "gone gone"
+
+
+def test_an_unreported_claim_starts_its_period_and_ends_its_session_s_waits(log):
+    log.append(encode_raise(LEVEL, ()))
+    dead, live = Caller(log, "rate_limiter"), Caller(log, "rate_limiter")
+    live.change("configure", 1, 1)
+    _, claimed, _ = dead.change("await_offer", CLAIM_MS)
+    tickets = claimed, dead.wait(), live.wait(may_lapse=False)
+    assert live.states_at(CLAIM_MS - 1, *tickets) == "granted waiting waiting"
+    assert live.states_at(CLAIM_MS, *tickets) == "gone gone waiting"
+    assert live.states_at(CLAIM_MS + 1_000, *tickets) == "gone gone waiting"
+    assert live.states_at(CLAIM_MS + 1_001, *tickets) == "gone gone granted"
+
+
+def test_each_claim_has_its_own_time_and_a_repeated_claim_restarts_it(log):
+    log.append(encode_raise(LEVEL, ()))
+    caller = Caller(log, "rate_limiter")
+    caller.change("configure", 2, 3_600)
+    tickets = [caller.change("await_offer", CLAIM_MS)[1] for _ in range(2)]
+    caller.states_at(100)
+    assert caller.claim(tickets[1]) == "granted"
+    assert caller.states_at(CLAIM_MS + 99, *tickets) == "gone granted"
+    assert caller.states_at(CLAIM_MS + 100, *tickets) == "gone gone"
+    assert caller.replica.query("x", "rate_limiter.usage", ()) == [("", 2, 0)]
