@@ -79,7 +79,8 @@ def renew_property_locks(cls: type[T]) -> type[T]:
 
     In Python 3.11, each `cached_property` has one lock for all instances.
     """
-    properties = (vars(each) for each in vars(cls).values() if isinstance(each, cached_property))
+    members = vars(cls).copy().values()
+    properties = (vars(each) for each in members if isinstance(each, cached_property))
     _locks.extend((fields, "lock", threading.RLock) for fields in properties if "lock" in fields)
     return cls
 

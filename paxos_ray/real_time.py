@@ -24,7 +24,7 @@ monotonic: Callable[[], float] = partial(time.clock_gettime, _CLOCK_ID)
 """Return the value that an unpatched `time.monotonic` would, in seconds."""
 
 wall_time: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_REALTIME)
-"""Like `monotonic`, for `time.time`. It can jump, but also advances while the machine sleeps."""
+"""Return the real `time.time`, which can jump, but also advances while the machine sleeps."""
 
 
 def unfreeze(loop: AbstractEventLoop) -> AbstractEventLoop:

@@ -192,7 +192,7 @@ def finder(released: str) -> Callable[[str], Any]:
 
 
 # Cloudpickle pickles a class by name only if its module is already in `sys.modules`.
-_PARENTS = (f"{PACKAGE}.{name}" for name in ("actors", "actors.standard", "embedding.clients"))
+_PARENTS = f"{PACKAGE}.actors", f"{PACKAGE}.actors.standard", f"{PACKAGE}.embedding.clients"
 for _name in (*_PARENTS, *NAMES):
     if _name.removeprefix(f"{PACKAGE}.") not in _PACKAGES:
         sys.modules[_name] = ModuleType(_name)

@@ -16,7 +16,7 @@ STAGE = "stage"
 """Keeps its argument for the connection's next `WRITE_STAGED`. Added in version 2."""
 
 WRITE_STAGED = "write_staged"
-"""Like a `CALL` of `write`, whose body is this argument followed by the staged bytes."""
+"""Writes an entry whose body is this argument followed by the staged bytes."""
 
 
 def lane_of(request: Request) -> tuple[str, str | None] | None:

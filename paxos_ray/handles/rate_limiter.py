@@ -40,8 +40,9 @@ class _AwaitsOffer(ChangeMethod[P, R]):
     """A form of `acquire`, whose errors name the method that the user called."""
 
     def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        accepted, _ = Machine.changes["acquire"].accept(args[1:])
-        return args[0], *accepted
+        claim_ms, *rest = self.in_order(args, kwargs)
+        accepted, _ = Machine.changes["acquire"].accept(tuple(rest))
+        return claim_ms, *accepted
 
 
 class RateLimiter(GrantingHandle):

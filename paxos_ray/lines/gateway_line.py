@@ -53,7 +53,7 @@ class GatewayLine(Line):
         self._missed_heartbeats = 0
 
     def call_in_lane(self, lane: Hashable, method: str, argument: bytes, done: Done) -> None:
-        """Like `call`, but let other calls pass this one unless they are in the same lane."""
+        """Make a call that other calls can pass, unless they are in the same lane."""
         self._lane = lane
         try:
             self.call(method, argument, done)

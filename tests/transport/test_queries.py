@@ -8,10 +8,12 @@ import pytest
 from paxos_ray.client.interfaces import NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.transport import node_probes
 from paxos_ray.transport.queries import Query
+from paxos_ray.wire import calls
 from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.requests import REQUEST, AskDeputy, ReadSamples
 from tests.support.soon import SOON_S
 
+SURVEY = calls.survey(False, 0.0)
 SILENT = NoAnswer("no answer")
 
 
@@ -26,7 +28,7 @@ def relays(from_coordinator, from_deputy):
 
 def test_a_responsive_coordinator_costs_no_call_to_the_deputy():
     failover = relays(["report"], [])
-    assert Query(failover, "survey").wait(SOON_S) == "report"
+    assert Query(failover, SURVEY).wait(SOON_S) == "report"
     failover.deputy.request.assert_not_called()
 
 
@@ -41,7 +43,7 @@ def test_an_acting_deputy_responds(failure):
 @pytest.mark.parametrize("outcome", [None, SILENT, UpgradeNeeded("old"), ProcessEnded("gone")])
 def test_a_deputy_without_a_response_does_not_hide_the_coordinators_response(outcome):
     failover = relays([SILENT, SILENT, "report"], [outcome, outcome])
-    assert Query(failover, "survey").wait(SOON_S) == "report"
+    assert Query(failover, SURVEY).wait(SOON_S) == "report"
     assert failover.deputy.request.call_count == (1 if outcome is SILENT else 2)
 
 
@@ -49,17 +51,17 @@ def test_a_deputy_without_a_response_does_not_hide_the_coordinators_response(out
 def test_the_second_deputy_responds_if_the_first_is_idle_or_lost(outcome):
     failover = relays([SILENT], [outcome])
     failover.deputies["2"] = relays([], ["report"]).deputy
-    assert Query(failover, "survey").wait(SOON_S) == "report"
+    assert Query(failover, SURVEY).wait(SOON_S) == "report"
 
 
 def test_a_dead_coordinator_is_reported_even_if_a_deputy_would_respond():
     with pytest.raises(ProcessEnded):
-        Query(relays([ProcessEnded("shut down")], ["report"]), "survey").wait(SOON_S)
+        Query(relays([ProcessEnded("shut down")], ["report"]), SURVEY).wait(SOON_S)
 
 
 def test_a_query_times_out_if_neither_relay_responds():
     with pytest.raises(NoAnswer):
-        Query(relays(SILENT, SILENT), "survey").wait(0.01)
+        Query(relays(SILENT, SILENT), SURVEY).wait(0.01)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """The driver of a process's calls, and what it knows of their class."""
 
 import asyncio
+import math
 import pickle
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -43,7 +44,7 @@ def client():
         closed_by=None,
         is_in_host=False,
         is_remote=False,
-        session="first",
+        session=Mock(trusted_until=math.inf),
         flow_control=FlowControl(100),
     )
 
@@ -104,7 +105,8 @@ def test_a_repeated_call_has_its_own_payload_and_counts_as_a_repeat(caller):
 
 def test_the_end_of_each_session_is_reported_once(caller, client):
     ends = []
-    for session in ("first", None, None, "second", "second", "third"):
+    first, second, third = client.session, Mock(), Mock()
+    for session in (first, None, None, second, second, third):
         client.session = session
         caller._flush()
         ends.append(caller._calls.session_ended.call_count)

@@ -12,9 +12,10 @@ from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.machines.actors.runs import unused_messages
 from tests.durable import outside
 from tests.durable.ballast import fill
-from tests.durable.runs import ignores_unheard_errors, reaches
+from tests.durable.runs import attempts, ignores_unheard_errors, reaches
 from tests.durable.shops import LARGE, TWO_DAYS, ReplicatedShop
 from tests.durable.snapshots import restore
+from tests.support.soon import until
 
 pytestmark = ignores_unheard_errors
 
@@ -97,7 +98,8 @@ def test_late_results_count_toward_the_journal_limit(island, start, monkeypatch)
     run.signal("cancel")
     reaches(run, "waiting")
     outside.release("fetch")
-    island.advance(0)
+    # `advance` does not wait for a step that was cancelled.
+    until(lambda: any(is_late for step in attempts(run) for _, is_late in step))
     run.signal("cancel")
     island.advance(0)
     assert "TooLarge" in (run.status().error or "")
