@@ -22,6 +22,7 @@ from paxos_ray.embedding.command_calls import ATTACH, CALL, ClientWelcome, Reque
 from paxos_ray.embedding.gateway_calls import GatewayWelcome, lane_of
 from paxos_ray.embedding.owner_finder import introduce
 from paxos_ray.embedding.owner_record import Owner
+from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, GatewayLine, connect_to_gateway
 from paxos_ray.lines.line import Line
 from paxos_ray.local.server import Done
@@ -57,6 +58,7 @@ class _Candidate(NamedTuple):
     ip: str
 
 
+@renew_property_locks
 class GatewayProxy(AttachedProxy):
     """Connects to any gateway at the target's URL that can reach the island.
 
