@@ -65,7 +65,8 @@ class Election(GrantingHandle):
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
             on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
 
         Returns:
             The term.
@@ -96,7 +97,8 @@ class Election(GrantingHandle):
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
             on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
         """
         return await wait_async(
             acquire(self._request_spec(value, lease_ms, on_lost, keep_alive)), timeout_s
@@ -122,7 +124,8 @@ class Election(GrantingHandle):
             lease_ms: Maximum time to lead without renewing, in milliseconds. By default, there is
                 no lease.
             on_lost: A function to call if the leadership is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
 
         Raises:
             NotHeld: On exit, if the leadership was lost during the block.

@@ -243,7 +243,8 @@ class GrantCall:
         self._client = client.core
         self._name, self._method, self._arguments = without_key(operation)
         declaration = declaration_of(self._method)
-        self._action, lease = declaration.role.action, declaration.role.lease
+        self._action = declaration.role.action
+        lease = declaration.role.lease
         lease_ms = None if lease is None else declaration.named(self._arguments).get(lease)
         self._lease = Lease.starting_now(lease_ms)
         self._renewed = self._find() if self._action is Action.RENEW else None

@@ -108,7 +108,8 @@ class Lock(EnterableHandle):
                 there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
 
         Raises:
             TimedOut: The lock was not granted in time.
@@ -141,7 +142,8 @@ class Lock(EnterableHandle):
                 there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
         """
         return await wait_async(
             _acquire(self._request_spec(shared, lease_ms, label, on_lost, keep_alive), lease_ms),
@@ -171,7 +173,8 @@ class Lock(EnterableHandle):
                 there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the lock is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
 
         Raises:
             NotHeld: On exit, if the lock was lost during the block.
@@ -249,7 +252,8 @@ class Semaphore(EnterableHandle):
                 default, there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
 
         Raises:
             InvalidArguments: `permits` exceeds the semaphore's total number of permits.
@@ -278,7 +282,8 @@ class Semaphore(EnterableHandle):
                 default, there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
         """
         return await wait_async(
             _acquire(self._request_spec(permits, lease_ms, label, on_lost, keep_alive), lease_ms),
@@ -307,7 +312,8 @@ class Semaphore(EnterableHandle):
                 default, there is no lease.
             label: A value that other clients can see.
             on_lost: A function to call if the permits are lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
         """
         return Holding(self._request_spec(permits, lease_ms, label, on_lost, keep_alive), timeout_s)
 

@@ -291,7 +291,8 @@ class Queue(GrantingHandle, Generic[V]):
             lease_ms: Maximum time to hold the item without renewing, in milliseconds. By default,
                 there is no lease.
             on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
 
         Raises:
             TimedOut: No item became available in time.
@@ -316,7 +317,8 @@ class Queue(GrantingHandle, Generic[V]):
             lease_ms: Maximum time to hold the item without renewing, in milliseconds. By default,
                 there is no lease.
             on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
         """
         return await wait_async(
             acquire(TakeRequest(self, lease_ms, on_lost, keep_alive)), timeout_s
@@ -348,7 +350,8 @@ class Queue(GrantingHandle, Generic[V]):
                 attempt is immediate, and later attempts use exponential backoff that doubles from
                 100 ms up to one minute.
             on_lost: A function to call if the item is lost, or may soon be. See `Holding`.
-            keep_alive: Renew the lease automatically. Needs `lease_ms`. See `Holding`.
+            keep_alive: Renew the lease automatically, which requires `lease_ms`. Defaults to False.
+                See `Holding`.
 
         Raises:
             NotHeld: On exit, if the item was lost during the block.

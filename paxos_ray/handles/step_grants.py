@@ -78,8 +78,9 @@ _lock = module_lock(globals(), "_lock", threading.RLock)
 
 def note_call(client: Client, operation: Operation, response: Response[Any]) -> None:
     """Record that this process sent a call to a method for which `is_followed` is true."""
-    plain = declaration_of(operation[1])  # a call with an idempotency key holds nothing
-    if plain.role.holds_if is not None and plain.holds(operation[2]):
+    _, sent_method, sent_arguments = operation
+    plain = declaration_of(sent_method)  # a call with an idempotency key holds nothing
+    if plain.role.holds_if is not None and plain.holds(sent_arguments):
         _mark_session(client.core, response)
     step = current_step.get()
     if step is None and not step_grants:

@@ -31,7 +31,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Receiver(Enum):
-    """Who serves a method on Ray. An in-process island's server plays the first four parts."""
+    """The process that serves a method on Ray. An in-process server acts as the first four."""
 
     RELAY = auto()
     """The coordinator or a deputy, which passes the call to the leader."""
