@@ -80,6 +80,7 @@ nav:
       - django.md
       - gateway.md
       - actors.md
+      - porting.md
       - collections.md
       - workflows.md
       - failures.md
