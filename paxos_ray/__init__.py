@@ -154,6 +154,7 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.machines.context import Context as Context
     from paxos_ray.machines.context import context as context
     from paxos_ray.machines.errors import ActorErased as ActorErased
+    from paxos_ray.machines.errors import ActorExists as ActorExists
     from paxos_ray.machines.errors import AlreadyDeployed as AlreadyDeployed
     from paxos_ray.machines.errors import CannotSnapshot as CannotSnapshot
     from paxos_ray.machines.errors import CircularCall as CircularCall
@@ -331,6 +332,7 @@ _EXPORTS = {
     "machines.context": ["Context", "context"],
     "machines.errors": [
         "ActorErased",
+        "ActorExists",
         "AlreadyDeployed",
         "CannotSnapshot",
         "CircularCall",

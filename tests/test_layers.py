@@ -85,7 +85,7 @@ DURABLE = (
     # the two sides of the protocol
     *("calling", "collections", "code", "source", "states", "workflows", "host"),
     # what programs use
-    *("handles", "typed_methods", "actors", "deploy", "island_actors"),
+    *("handles", "typed_methods", "creation", "actors", "deploy", "island_actors"),
     # what methods use, and the threads that run them
     *("context", "workflow_contexts", "runtime"),
     # a host's replays in a program
@@ -279,8 +279,9 @@ def test_the_operations_of_the_store_are_siblings(imports: dict[str, set[str]]) 
 def test_only_public_modules_lie_directly_in_durable(imports: dict[str, set[str]]) -> None:
     files = (ROOT / PACKAGE / "durable").glob("[a-z]*.py")
     loose = {module_of(path)[0] for path in files}
-    # Programs get the class of that one from `context().island`, and do not import it.
-    assert loose - imports[PACKAGE] == {f"{PACKAGE}.durable.island_actors"}
+    # Programs get the classes of these from `context().island` and `Actors.create`.
+    unexported = {f"{PACKAGE}.durable.{name}" for name in ("island_actors", "creation")}
+    assert loose - imports[PACKAGE] == unexported
 
 
 def upward_imports(ranks: dict[str, int], imports: dict[str, set[str]]) -> list[str]:

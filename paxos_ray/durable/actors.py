@@ -8,7 +8,7 @@ from concurrent.futures import Future, wait
 from datetime import date
 from functools import partial
 from sys import maxsize
-from typing import Any, Final, Generic, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, cast, overload
 
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
@@ -51,12 +51,16 @@ from paxos_ray.machines.actors.schema.rows import DeadMail, Plain, parser_of, pl
 from paxos_ray.machines.actors.schema.run_rows import FINAL, STATES, RunState
 from paxos_ray.machines.actors.schema.search_rows import RunFilter
 from paxos_ray.machines.actors.schema.step_rows import ERASED, AttemptRecord
-from paxos_ray.machines.context import current_context
+from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import CircularCall, InvalidClass, WrongRunState, island_held
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.values.checks import Duration, flag, integer, native, seconds, text
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, Superseded, TimedOut
 from paxos_ray.wire.requests import ReportActivity
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.creation import Create
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -89,8 +93,8 @@ class Actors(Messages, Generic[T]):
     """A handle for a group of durable actors of class `T`.
 
     Get one from `Island.actors`. `carts[key]` returns the handle for a single actor, where the key
-    is a string, an integer or a UUID. The actor is created on its first call. `key in carts`,
-    `len(carts)` and iteration operate on the keys of existing actors.
+    is a string, an integer or a UUID. The actor is created on its first call, or by `create`.
+    `key in carts`, `len(carts)` and iteration operate on the keys of existing actors.
 
     You can pass this handle to tasks and actors. `island.retire(name)` deletes every actor in the
     group.
@@ -162,6 +166,63 @@ class Actors(Messages, Generic[T]):
 
     def __iter__(self) -> Iterator[ActorKey]:
         return self.scan()
+
+    @property
+    def create(self) -> Create[T]:
+        """Create an actor with its own constructor arguments, and return its handle.
+
+        `create(key, *args, get_if_exists=False, **kwargs)` runs `__init__(*args, **kwargs)` as the
+        actor's first turn. The group's `args` and `kwargs` are not used. If the constructor raises
+        an exception, no actor is created. If the actor exists, the call raises `ActorExists`, or
+        returns the handle if `get_if_exists` is true. It does not wait for the actor's open run.
+
+        Like a method, `create` has `remote`, `submit`, `send` and `options`, and takes `timeout_s`
+        unless the constructor has such a parameter. Below feature level 22, it raises
+        `UpgradeNeeded`.
+
+        Example:
+            ```python
+            class Tally:
+                def __init__(self, stride):
+                    self.stride, self.total = stride, 0
+
+                def add(self):
+                    self.total += self.stride
+                    return self.total
+
+            tallies = island.actors("tallies", Tally, auto_create=False)
+            print(tallies.create("ann", 2).add())  # 2
+            ```
+
+        #### Retries
+
+        A retry with the same `idempotency_key` returns the handle and runs nothing, even if the
+        actor was deleted in between. A workflow step gets such a key automatically.
+
+        #### In methods and workflows
+
+        `create.send(key, …)` is part of the method's commit, and later messages follow it. If the
+        actor exists, the message becomes a dead letter unless `get_if_exists` is true. A workflow
+        can also use `await step(tallies.create, key, …)`.
+
+        #### Messages that arrive first
+
+        With `auto_create=False`, a message or start for a missing actor fails with `UnknownActor`
+        and is retried until its `attempts` run out. A creation overtakes it, and it then proceeds.
+        """
+        from paxos_ray.durable.creation import Create
+
+        context = current_context.get()
+        if type(context) is Context and context.level < Feature.CREATED_ACTORS:
+            # A replicated method must fail exactly as it does on citizens of earlier releases.
+            raise AttributeError("'Actors' object has no attribute 'create'")
+        return Create(self._client, self.name)
+
+    async def create_async(
+        self, key: ActorKey, /, *args: Any, get_if_exists: bool = False, **kwargs: Any
+    ) -> ActorHandle[T]:
+        """Async version of `create`. Limit the wait with `asyncio.timeout`."""
+        return await (await self.create.submit(key, *args, get_if_exists=get_if_exists, **kwargs))
 
     def methods(self) -> dict[str, Literal["method", "query", "workflow"]]:
         """List the public methods of the deployed class.

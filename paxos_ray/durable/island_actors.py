@@ -53,6 +53,7 @@ class IslandActors(IslandObjects):
         ray_options: Mapping[str, Any] | None = None,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
+        auto_create: bool = True,
         migrate: Migrations | None = None,
         correction: bool = False,
         downgrade: bool = False,
@@ -92,8 +93,12 @@ class IslandActors(IslandObjects):
             hosts: The number of hosts. Passing the same number again does not undo a `scale`.
                 Defaults to 2.
             ray_options: Ray options for each host, such as `{"num_gpus": 1}` or a `runtime_env`.
-            args: Positional arguments for each actor's constructor.
-            kwargs: Keyword arguments for each actor's constructor.
+            args: Positional arguments for the constructor of each actor that its first call
+                creates. To give an actor its own, use `Actors.create`.
+            kwargs: Keyword arguments for the same constructors.
+            auto_create: Whether an actor's first call creates it. If False, only `Actors.create`
+                does, and other calls raise `UnknownActor` until then. Like `args`, this is part of
+                the code, so pass it with every deployment. Defaults to True.
             migrate: A function that updates an actor whose attributes were stored by earlier code.
                 It runs once per existing actor, when the actor is next loaded. Migrations are
                 identified by name, so passing one again is optional. For several, pass a list or a
@@ -261,6 +266,7 @@ class IslandActors(IslandObjects):
         if a global list, dict or set is modified, or if a global variable is assigned. A global
         that starts as None or `{}` is treated as a cache.
         """
+        from paxos_ray.durable.data.deployment_fields import group_arguments
         from paxos_ray.durable.limits import GivenLimits
 
         name = text("the name of actors", name)
@@ -279,8 +285,7 @@ class IslandActors(IslandObjects):
             "keep_failed_runs_s": keep_failed_runs_s,
             "keep_idle_actors_s": keep_idle_actors_s,
         }
-        if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
-            raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
+        args = group_arguments(args, kwargs, auto_create)
         given = GivenLimits.checked(max_runs, limits)
         if cls is not None:
             from paxos_ray.durable.code.migrations import GivenMigrations

@@ -40,7 +40,7 @@ class Recipient(NamedTuple):
     def refusal(self, method: str, count: int, keywords: tuple[str, ...]) -> PaxosError | None:
         """Return the error for a message, if any. `count` is its number of positional arguments."""
         if method not in self.methods:
-            listed = ", ".join(self.methods)
+            listed = ", ".join(name for name in self.methods if not name.startswith("<"))
             return UnknownMethod(f"{self.class_name} has no public method {method!r}, but {listed}")
         if (shape := self.methods[method]) is None:
             return None

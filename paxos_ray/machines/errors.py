@@ -248,7 +248,14 @@ class IslandFull(MachineError):
 
 
 class UnknownActor(MachineError, LookupError):
-    """A query with `options(create=False)` found no actor with the given key."""
+    """No actor has the given key, and the call could not create one.
+
+    Either the group has `auto_create=False`, or the call is a query with `options(create=False)`.
+    """
+
+
+class ActorExists(MachineError, ValueError):
+    """`Actors.create` found an actor with the given key, and left it unchanged."""
 
 
 class ActorErased(MachineError):

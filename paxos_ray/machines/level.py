@@ -357,6 +357,8 @@ class Feature:
     """A lease that is kept alive outlasts its session."""
     LAPSING_OFFERS: Final = 22
     """A queue or a rate limiter passes over a waiter that does not claim its offer in time."""
+    CREATED_ACTORS: Final = 22
+    """A durable actor can be created with its own constructor arguments."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

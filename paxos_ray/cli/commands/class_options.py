@@ -29,6 +29,9 @@ Keywords = Annotated[
     list[str] | None,
     typer.Option("--kwarg", metavar="NAME=VALUE", help="A constructor keyword argument."),
 ]
+NoAutoCreate = Annotated[
+    bool, typer.Option("--no-auto-create", help="Create actors only through the group's `create`.")
+]
 
 
 class SourceOptions(NamedTuple):

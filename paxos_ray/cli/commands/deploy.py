@@ -76,6 +76,7 @@ def deploy(
         bool, typer.Option("--reset-env", help="Drop the environment from earlier deployments.")
     ] = False,
     *,
+    no_auto_create: class_options.NoAutoCreate = False,
     source_options: class_options.SourceOptions,
     hosts: Annotated[
         int | None, number("--hosts", "The number of hosts. Defaults to 2 for a new group.")
@@ -122,6 +123,7 @@ def deploy(
     )
     args = [parse_argument(argument, exact) for argument in arguments or ()]
     kwargs = parse_keywords(keywords, exact)
+    auto_create = not no_auto_create
     variables = _variables_of(env or [], env_files or [])
     reserve_output()
     # Connect to the cluster first, because the module may import Ray.
@@ -131,7 +133,7 @@ def deploy(
         new_class = imported(cls, variables.redact)
         migration = migration_options.arguments(variables.redact)
         target = within(run_check.ANSWER_TIMEOUT_S, partial(Target, secret.attach(name), group))
-        if not reset_args and (dropped := target.dropped_arguments(args, kwargs)):
+        if not reset_args and (dropped := target.dropped_arguments(args, kwargs, auto_create)):
             raise CommandError(
                 f"the constructor of {group!r} would lose these arguments: {', '.join(dropped)}. "
                 "Pass them again, after the class or with --kwarg, or pass --reset-args",
@@ -143,6 +145,7 @@ def deploy(
             source=source_options.applied_to(target.source),
             args=args,
             kwargs=kwargs,
+            auto_create=auto_create,
             **migration,
             hosts=hosts,
             variables=variables,

@@ -41,6 +41,7 @@ def check(
     *,
     source_options: class_options.SourceOptions,
     migration_options: class_options.MigrationOptions,
+    no_auto_create: class_options.NoAutoCreate = False,
     state_bytes: Annotated[
         int | None, number("--state-bytes", "The new size limit for an actor's state.")
     ] = None,
@@ -81,6 +82,7 @@ def check(
             source=options,
             args=args,
             kwargs=kwargs,
+            auto_create=not no_auto_create,
             **migration,
             state_bytes=state_bytes,
             timeout_s=timeout,

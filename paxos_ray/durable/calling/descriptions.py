@@ -14,6 +14,7 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.handles.recipients import Recipient
 from paxos_ray.machines.actors.calls import Query, Store, query_of
 from paxos_ray.machines.actors.schema.answers import hosts_in
+from paxos_ray.machines.actors.schema.rows import CREATE, CREATIONS
 from paxos_ray.machines.classes.running_method import (
     outside_workflow,
 )
@@ -74,7 +75,8 @@ def note_kinds(caller: ActorCaller, about: About) -> None:
 
 def _recipient_of(about: About) -> Recipient:
     shapes = (about.get("shapes") or {}).get(about["fingerprint"], {})
-    return Recipient(about["class"], {name: shapes.get(name) for name in about["methods"]})
+    methods = {name: shapes.get(name) for name in about["methods"]}
+    return Recipient(about["class"], methods | dict.fromkeys(CREATIONS, shapes.get(CREATE)))
 
 
 async def ask_recipient(waiter: Waiter, name: str, limit_s: float) -> Recipient | None:

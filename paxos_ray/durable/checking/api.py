@@ -14,7 +14,7 @@ from paxos_ray.durable.checking.dry_runs import DryRuns
 from paxos_ray.durable.checking.stored_calls import StoredCall, stored_calls
 from paxos_ray.durable.checking.stored_runs import StoredRun, StoredRuns
 from paxos_ray.durable.code.migrations import GivenMigrations
-from paxos_ray.durable.data.deployment_fields import Deployed
+from paxos_ray.durable.data.deployment_fields import Deployed, group_arguments
 from paxos_ray.durable.deploy.plans import DeployRequest, planned
 from paxos_ray.durable.host.turns.failures import not_a_workflow
 from paxos_ray.durable.host.turns.turn_results import RunUpdate
@@ -108,6 +108,7 @@ def check_runs(
     source: bool | Source | None = None,
     args: Sequence[Any] = (),
     kwargs: Mapping[str, Any] | None = None,
+    auto_create: bool = True,
     migrate: Migrations | None = None,
     correction: bool = False,
     downgrade: bool = False,
@@ -132,6 +133,7 @@ def check_runs(
             files. By default, uses source if the group already does or if `cls` cannot be pickled.
         args: Positional arguments for the constructor.
         kwargs: Keyword arguments for the constructor.
+        auto_create: Whether an actor's first call would create it. Defaults to True.
         migrate: A migration function, a list of them, or a dict of them by name.
         correction: Whether a changed function replaces the migration with the same name. Defaults
             to False.
@@ -177,8 +179,7 @@ def check_runs(
     """
     if not isinstance(actors, Actors):
         raise InvalidArgument(f"check_runs takes a group, from island.actors(name), not {actors!r}")
-    if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
-        raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
+    args = group_arguments(args, kwargs, auto_create)
     limit_s = None if timeout_s is None else seconds("timeout_s", timeout_s)
     if limit_s == 0:
         raise InvalidArgument("timeout_s must be greater than 0: pass math.inf for no limit")

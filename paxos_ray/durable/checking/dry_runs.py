@@ -38,6 +38,7 @@ from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.machines.actors.schema.answers import LoadedActor
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.keys import decode_key, slot_of
+from paxos_ray.machines.actors.schema.rows import CREATIONS
 from paxos_ray.machines.actors.schema.run_rows import CANCELLED, FAILED, PAUSED, RunVersion
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass
@@ -148,10 +149,13 @@ class DryRuns:
         code = self._runner.code
         if call.signal is not None:
             return code.mismatch_in(call.payload)
-        if call.method not in code.functions:
+        if call.method not in code.functions and call.method not in CREATIONS:
             return f"{code.name} has no method {call.method} any more"
         try:
-            check_arguments(code.functions[call.method], *code.call_arguments(call.payload))
+            if call.method in CREATIONS:
+                code.constructor_arguments(call.payload)
+            else:
+                check_arguments(code.functions[call.method], *code.call_arguments(call.payload))
         except InvalidArguments as error:
             return str(error)
         return ""

@@ -8,7 +8,12 @@ from typing import Any, NamedTuple
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors
 from paxos_ray.durable.checking.api import RunCheck, check_deployment
 from paxos_ray.durable.code.migrations import GivenMigrations
-from paxos_ray.durable.data.deployment_fields import required_variables_of, source_of
+from paxos_ray.durable.data.deployment_fields import (
+    ExplicitCreation,
+    group_arguments,
+    required_variables_of,
+    source_of,
+)
 from paxos_ray.durable.deploy.deploying import deploy
 from paxos_ray.durable.deploy.env_files import Variables
 from paxos_ray.durable.deploy.environment import changed_parts, required_after
@@ -51,12 +56,16 @@ class Target:
         """Return the current files' digests by name. Empty for pickled code."""
         return list_files(self.client, self.name, self._record.digest) if self._record else {}
 
-    def dropped_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
+    def dropped_arguments(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], auto_create: bool
+    ) -> list[str]:
         """Return the positions and names of the constructor arguments that would be dropped."""
         if self.group is None:
             return []
         current = self.group.deployment
         stored_args, stored_kwargs = load_without_code(current["arguments"], current)
+        if [getattr(each, "__name__", "") for each in stored_args] == [ExplicitCreation.__name__]:
+            return ["--no-auto-create"] if auto_create else []
         numbers = range(len(args) + 1, len(stored_args) + 1)
         return [*map(str, numbers), *sorted(stored_kwargs.keys() - kwargs.keys())]
 
@@ -76,6 +85,7 @@ class Release:
         source: Source,
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
+        auto_create: bool,
         migrate: Migrations | None,
         correction: bool,
         downgrade: bool,
@@ -88,7 +98,7 @@ class Release:
         self._limit_s = limit_s
         self._wanted = DeployRequest(
             cls,
-            args,
+            group_arguments(args, kwargs, auto_create),
             kwargs,
             GivenMigrations.checked(migrate, correction, downgrade),
             downgrade,

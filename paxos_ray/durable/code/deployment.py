@@ -34,12 +34,13 @@ from paxos_ray.durable.data.deployment_fields import (
     HiddenFields,
     HostSettings,
     LayoutChange,
+    is_explicit,
     layouts_of,
     source_of,
 )
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.durable.transient import transient_names
-from paxos_ray.machines.actors.schema.rows import plain
+from paxos_ray.machines.actors.schema.rows import CREATE, plain
 from paxos_ray.machines.classes.call_digest import describe_parameters
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.constant_finder import unpicklable
@@ -71,6 +72,12 @@ ACTOR_CLASS: Final[Key] = ("", "")
 """The name that stored state uses for the actor's own class, so the class can be renamed."""
 
 _DEFAULTS: Final = HostSettings()
+
+_CONSTRUCTOR_ADVICE: Final = (
+    ". Pass the constructor's arguments as args= and kwargs= if they are the same for all actors, "
+    "which can read their key from paxos_ray.context().key. To give each actor its own, pass "
+    "auto_create=False and call the group's create(key, …)"
+)
 
 _NOTHING_DEPLOYED: Final = {
     # Omits newer settings, or an unchanged program would modify a deployment stored by 0.7.
@@ -158,6 +165,8 @@ def describe_methods(cls: type, fingerprint: str) -> Description:
     functions = functions_of(cls)
     public = {method: each for method, each in functions.items() if method[0] != "_"}
     parameters = {method: _parameters_after_self(each) for method, each in public.items()}
+    init = inspect.getattr_static(cls, "__init__")
+    constructor = {CREATE: init} if isinstance(init, FunctionType) else {}
     described: Description = {
         "class": name,
         "methods": {method: is_query(function) for method, function in public.items()},
@@ -165,9 +174,11 @@ def describe_methods(cls: type, fingerprint: str) -> Description:
         "signatures": {method: describe_parameters(each) for method, each in parameters.items()},
         "concurrent": [method for method, function in public.items() if is_concurrent(function)],
         "workflows": [method for method, each in functions.items() if is_workflow(each)],
-        "shapes": {fingerprint: shapes_of(public)},
+        "shapes": {fingerprint: shapes_of(public | constructor)},
         "fingerprint": fingerprint,
     }
+    with suppress(ValueError):  # a base written in C has no signature
+        described["parameters"][CREATE] = list(signature_of(cls).parameters)
     if handlers := checked_handlers(name, functions):
         described["on_failure"] = {fingerprint: handlers}
     return described
@@ -202,14 +213,18 @@ def check_class(cls: type, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Non
             raise InvalidClass(f"{name}.{method} cannot be both a workflow and a query")
     if transient_names(cls) and not cls.__dictoffset__:
         raise InvalidClass(f"{name} has transient attributes: add '__dict__' to its __slots__")
+    if not is_explicit(args):
+        check_constructor(cls, args, kwargs, _CONSTRUCTOR_ADVICE)
+
+
+def check_constructor(
+    cls: type, args: tuple[Any, ...], kwargs: dict[str, Any], advice: str = ""
+) -> None:
+    """Raise `InvalidArguments` unless the class's constructor accepts these arguments."""
     try:
         signature_of(cls).bind(*args, **kwargs)
     except TypeError as error:
-        raise InvalidArguments(
-            f"{name}(): {error}. Pass the constructor's arguments as args= and kwargs=; they are "
-            "the same for all actors, and each actor can read its key from "
-            "paxos_ray.context().key"
-        ) from None
+        raise InvalidArguments(f"{cls.__qualname__}(): {error}{advice}") from None
     except ValueError:
         pass  # a base written in C has no signature
 

@@ -7,7 +7,7 @@ preserves fields that only a later release understands. `code.deployment` builds
 from __future__ import annotations
 
 import pickle
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from io import BytesIO
 from typing import Any, Final, NamedTuple, NotRequired, TypedDict
 
@@ -15,7 +15,9 @@ from paxos_ray.machines.actors.schema.rows import Plain, named
 from paxos_ray.machines.classes.call_digest import Parameters
 from paxos_ray.machines.pickling.by_value import Key
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.values.checks import flag
 from paxos_ray.machines.values.paged_snapshot import Fields
+from paxos_ray.wire.errors import InvalidArgument
 
 _Named = TypedDict("_Named", {"class": str})
 _Migrations = TypedDict(
@@ -61,6 +63,33 @@ class HostSettings(NamedTuple):
     drain_s: float = 600.0
     turn_timeout_s: float = float("inf")
     keep_idle_actors_s: float = float("inf")
+
+
+class ExplicitCreation:
+    """The only constructor argument of a group with `auto_create=False`.
+
+    As an argument, the option is part of the code's fingerprint and is replaced along with the
+    code. Hosts of earlier releases cannot unpickle it, so they construct no actor either.
+    """
+
+
+def is_explicit(args: Sequence[Any]) -> bool:
+    """Return whether a group with these constructor arguments has `auto_create=False`."""
+    return len(args) == 1 and args[0] is ExplicitCreation
+
+
+def group_arguments(args: Any, kwargs: Any, auto_create: object) -> Sequence[Any]:
+    """Validate a group's constructor options and return the `args` to deploy."""
+    if not isinstance(args, list | tuple) or not isinstance(kwargs or {}, Mapping):
+        raise InvalidArgument("args must be a tuple or a list, and kwargs a dict")
+    if flag("auto_create", auto_create):
+        return args
+    if args or kwargs:
+        raise InvalidArgument(
+            "a group that does not create actors automatically has no use for constructor "
+            "arguments: pass them to create"
+        )
+    return (ExplicitCreation,)
 
 
 class Description(_Named):

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
+from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, serves_current_code
@@ -29,6 +30,7 @@ from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
+    is_explicit,
     required_variables_of,
     source_of,
 )
@@ -47,6 +49,7 @@ from paxos_ray.durable.deploy.environment import (
     with_environment,
     with_variables,
 )
+from paxos_ray.durable.deploy.other_arguments import warn_of_other_arguments
 from paxos_ray.durable.deploy.plans import DeployRequest, Group, Plan, read_group
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
 from paxos_ray.durable.deploy.settings import checked_settings, with_class_options
@@ -57,6 +60,7 @@ from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of, que
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, IslandHeld
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import (
     VERSION_PACKAGE,
     is_importing_stored_version,
@@ -141,6 +145,8 @@ class _Deployer:
     def deploy(self, limit_s: float | None, progress: bool | None) -> Actors[Any]:
         client = self._client
         name = self._name
+        if is_explicit(self._wanted.args):  # otherwise nothing could create its actors
+            feature_level.require(client, Feature.CREATED_ACTORS, limit_s)
         before = read_group(client, name)
         code, files = self._describe(before, limit_s)
         variables = self._variables_of_hosts(before)
@@ -169,7 +175,8 @@ class _Deployer:
             if before is not None:
                 self._undo_scaling(before.summary)
             raise
-        about(client, name, fresh=True)  # so that handles see the new methods
+        described = about(client, name, fresh=True)  # so that handles see the new methods
+        warn_of_other_arguments(name, self._wanted, code, described)
         return actors
 
     # -- describing the class -------------------------------------------------------------------

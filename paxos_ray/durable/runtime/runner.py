@@ -65,6 +65,7 @@ from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
+from paxos_ray.machines.actors.schema.rows import CREATIONS
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.context import current_context, runs_durable_actors
@@ -240,8 +241,15 @@ class Runner:
             was_migrated = load_actor(self, turn, instance, stored)
             instance.is_stored = not was_migrated
             return was_migrated
+        payload = turn.payload if turn.method in CREATIONS else None
+        if (arguments := self.code.constructor_arguments(payload)) is None:
+            raise UnknownActor(
+                f"{self.name!r} have no actor with this key, and auto_create is off: call the "
+                "group's create(key, …) first"
+            )
+        complete = partial(self.loops.complete, turn, instance)
         try:
-            create = partial(self.code.create, partial(self.loops.complete, turn, instance))
+            create = partial(self.code.create, arguments, complete)
             hook = self.code.hosting.around
             instance.object = create() if hook is None else call_within(hook, create)
         except BaseException as error:  # noqa: BLE001 - any error goes to the caller
@@ -311,7 +319,7 @@ class Runner:
         """Return a successful turn's outcome, or raise `_UserError` or a paxos_ray error."""
         code = self.code
         method = turn.method
-        only_loads = turn.kind is TurnKind.ACTIVATION
+        only_loads = turn.kind is TurnKind.ACTIVATION or method in CREATIONS
         if turn.timer is not None and instance.object is None:
             only_loads |= self._load_for_timer(turn, instance, context)
         function = _nothing if only_loads else code.functions.get(method)

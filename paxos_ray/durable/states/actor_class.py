@@ -28,7 +28,8 @@ from weakref import WeakValueDictionary
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.calling.large_values import expand
-from paxos_ray.durable.code.deployment import functions_of
+from paxos_ray.durable.calling.waiters import Arguments
+from paxos_ray.durable.code.deployment import check_constructor, functions_of
 from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.import_guard import ImportGuard, watch_imports
 from paxos_ray.durable.code.installed_code import installed_code
@@ -43,6 +44,7 @@ from paxos_ray.durable.data.deployment_fields import (
     Deployed,
     Migration,
     imports_of,
+    is_explicit,
     layouts_of,
     source_of,
 )
@@ -184,9 +186,21 @@ class ActorClass:
 
     # -- actors and their states ----------------------------------------------------------------
 
-    def create(self, complete: Callable[[Any], Any]) -> Any:
+    def constructor_arguments(self, payload: bytes | None) -> Arguments | None:
+        """Return the arguments in a creation's `payload`, or the group's if there is no payload.
+
+        Returns None if the group has `auto_create=False` instead. Raises `InvalidArguments`.
+        """
+        if payload is None:
+            args, kwargs = self.arguments(self._deployment["arguments"])
+            return None if is_explicit(args) else (args, kwargs)
+        args, kwargs = self.call_arguments(payload)
+        check_constructor(self.cls, args, kwargs)
+        return args, kwargs
+
+    def create(self, arguments: Arguments, complete: Callable[[Any], Any]) -> Any:
         """Create an actor. `complete` runs a coroutine to completion."""
-        args, kwargs = self.arguments(self._deployment["arguments"])
+        args, kwargs = arguments
         if "__init__" in self.field_defaults:
             kwargs |= self.field_defaults["__init__"].for_call(args, kwargs)
         if not inspect.iscoroutinefunction(self.cls.__init__):

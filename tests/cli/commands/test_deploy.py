@@ -135,6 +135,20 @@ def test_arguments_are_not_dropped_silently(deploy, shop):
     assert shop.actors("orders")["bob"].read() == (1, 1, "kg")
 
 
+def test_explicit_creation_is_not_switched_silently(deploy, shop):
+    deploy(-2, "--exact")
+    assert "these arguments: 1." in deploy("--no-auto-create").err
+    assert "pass them to create" in deploy(3, "--no-auto-create").err
+    assert deploy("--no-auto-create", "--reset-args").code == 0
+    assert "unchanged" in deploy("--no-auto-create").err
+    ran = deploy()
+    assert ran.code == 4 and "these arguments: --no-auto-create." in ran.err
+    orders = shop.actors("orders")
+    assert orders.create("ann", 7).read() == (1, 7, "kg")
+    with pytest.raises(paxos_ray.UnknownActor):
+        orders["bob"].read()
+
+
 def test_an_option_replaces_only_its_own_list(deploy, program):
     assert "old.txt" not in deploy("--exclude", "*.txt").out
     assert deploy("--shared", "till.prices")[:2] == (0, "")

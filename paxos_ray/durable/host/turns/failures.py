@@ -12,6 +12,7 @@ from paxos_ray.durable.data.protocol import NO_RESULT, encode_error
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_kinds import CALLS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Failure, Outcome, RunUpdate
+from paxos_ray.machines.actors.schema.rows import GET_OR_CREATE
 from paxos_ray.machines.actors.schema.run_rows import (
     FAILED,
     NO_VERSION,
@@ -19,12 +20,20 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RUNNING,
     RunVersion,
 )
-from paxos_ray.machines.errors import MachineError, UnknownMethod, format_error
+from paxos_ray.machines.errors import ActorExists, MachineError, UnknownMethod, format_error
 
 
 def failure(error: MachineError) -> Outcome:
     """Return the outcome of a turn that fails with this error and is not retried."""
     return Outcome(encode_error(error), format_error(error), retry=False)
+
+
+def already_exists(creation: Turn) -> Outcome:
+    """Return the outcome of a creation whose actor exists."""
+    if creation.method == GET_OR_CREATE:
+        return Outcome(NO_RESULT)
+    why = "an actor with this key already exists. To use it as it is, pass get_if_exists=True"
+    return failure(ActorExists(why))
 
 
 def paused(error: str | None) -> Outcome:

@@ -194,7 +194,7 @@ class OutcomeRecorder:
             batch.handled.append(AttemptRow(slot.index, turn.number, outcome, error or ""))
             batch.size += len(error or "")
             return True
-        actor.paused = [turn]
+        actor.paused = [turn, *(actor.paused or ())]  # a creation may have overtaken others
         batch.handled.append(AttemptRow(slot.index, turn.number, FAILED))
         # The pause is a store timer, so it elapses in log time, which tests can advance.
         id = self._timer_id(slot)

@@ -49,7 +49,12 @@ from paxos_ray.durable.host.runs.runs import Runs
 from paxos_ray.durable.host.schedules import Schedules
 from paxos_ray.durable.host.slots import Actor, Slot, Stream, Turn
 from paxos_ray.durable.host.store_client import StoreClient
-from paxos_ray.durable.host.turns.failures import aborted_activation, failure, failures_of
+from paxos_ray.durable.host.turns.failures import (
+    aborted_activation,
+    already_exists,
+    failure,
+    failures_of,
+)
 from paxos_ray.durable.host.turns.nested_calls import NestedCalls
 from paxos_ray.durable.host.turns.outcomes import RESUME, OutcomeRecorder
 from paxos_ray.durable.host.turns.scheduler import Scheduler
@@ -58,7 +63,7 @@ from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.host.turns.waits import Wait
 from paxos_ray.machines.actors.schema.idle_rows import keep_ms_of
-from paxos_ray.machines.actors.schema.rows import HANDLED, AttemptRow
+from paxos_ray.machines.actors.schema.rows import CREATIONS, HANDLED, AttemptRow
 from paxos_ray.machines.actors.schema.run_rows import FAILED
 from paxos_ray.machines.errors import MachineError, TurnCancelled
 
@@ -155,6 +160,7 @@ class Turns:
         actor.queue.append(turn)
         if turn.kind in CALLS:
             actor.calls += 1
+            actor.has_creations |= turn.method in CREATIONS
         if turn.origin is not None:
             self._nested_calls.add(turn)
         if actor.turn is None and not awaits_mail:
@@ -183,6 +189,8 @@ class Turns:
 
     def advance(self, actor: Actor) -> None:
         """Start the actor's next turn, or whatever that turn must wait for."""
+        if actor.has_creations and actor.run is not None and actor.run.early is None:
+            self._answer_creations(actor)
         if actor.run is not None or actor.run_mail:
             self.runs.advance(actor)
         while actor.queue:
@@ -195,6 +203,18 @@ class Turns:
         if actor.run_mail:  # the signals for a run whose start was just dropped
             self.runs.advance(actor)
 
+    def _answer_creations(self, actor: Actor) -> None:
+        """Answer the calls to `create` that are queued behind a run, which may last for days."""
+        if actor.turn or actor.waits_for or actor.slot.draining:
+            return
+        for turn in [each for each in actor.queue if each.method in CREATIONS and each.is_call]:
+            if turn.keyed is not None and not turn.key_checked:
+                self._reads.look_up_key(turn, turn.keyed)
+                return
+            actor.queue.remove(turn)
+            self.record(self.note_dequeued(turn), already_exists(turn))
+        actor.has_creations = False
+
     def _advance_first(self, turn: Turn) -> bool:
         """Take the next action for an idle actor's first queued turn. Returns False if blocked.
 
@@ -205,7 +225,7 @@ class Turns:
         handover = self.handovers.get(actor.slot)
 
         # 1. Messages that will not run now. They need no state, and must not hold up later calls.
-        if is_message and actor.paused is not None:
+        if is_message and actor.paused is not None and not _overtakes_paused(turn):
             actor.paused.append(actor.queue.popleft())  # behind the failed message
         elif actor.late_streams and not self._may_pass_late_calls(turn):
             return False
@@ -240,7 +260,9 @@ class Turns:
             self._schedules.note_outdated(turn, turn.timer)
             self._skip(actor)
 
-        # 6. Deletions and barriers run no user code, so they need no thread and cannot kill a host.
+        # 6. These turns run no user code, so they need no thread and cannot kill a host.
+        elif turn.method in CREATIONS and actor.state:
+            self.record(self._take(actor), already_exists(turn))
         elif turn.method == FORCE_DELETE:
             self._reads.look_up_last_message(turn)
         elif turn.method == BARRIER:
@@ -516,7 +538,7 @@ class Turns:
         elif turn.kind is TurnKind.COPY:
             self.runs.live.on_copied(turn, outcome)
         elif outcome.is_held:
-            actor.paused = [turn]
+            actor.paused = [turn, *(actor.paused or ())]
         else:
             self.record(turn, outcome)
         if turn is self.isolation.turn:  # until its commit, the next crash would count against it
@@ -567,7 +589,10 @@ class Turns:
             turn.start = replace(turn.start, early_mail=None)
         if actor.key in self.items.copies:
             self.items.note(actor.key, outcome)
-        if turn.kind not in CALLS:
+        if turn.method in CREATIONS and outcome.state:  # failed messages were waiting for this
+            _resume(actor)
+            self.failing.pop(actor, None)
+        elif turn.kind not in CALLS:
             if actor.paused is None:
                 self.failing.pop(actor, None)
             else:
@@ -607,6 +632,14 @@ def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:
     """
     active = actor.timers.get(fired.name)
     return active is None or active.id != fired.id
+
+
+def _overtakes_paused(message: Turn) -> bool:
+    """Return whether a message creates the actor that the failed message ahead of it needs."""
+    actor = message.actor
+    if message.method not in CREATIONS or actor.state:
+        return False
+    return not (actor.paused and actor.paused[0].method in CREATIONS)
 
 
 def _resume(actor: Actor) -> None:

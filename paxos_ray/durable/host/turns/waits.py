@@ -13,8 +13,8 @@ and with a `Wait`:
   `Scheduler` for a thread, an isolated turn, a handover, or for its caller to collect earlier
   replies. A suspicious turn first waits for the commit that counts its start. Ended by
   `Turns.finish` or `Turns.abort`.
-- `Actor.run`: a run occupies it, so only queries and activations start. Ended by the activation in
-  which the method returns or raises, or by `Runs.end`.
+- `Actor.run`: a run occupies it, so only queries and activations start, and calls to `create` are
+  answered. Ended by the activation in which the method returns or raises, or by `Runs.end`.
 - `ActiveRun.early`: the store has not confirmed its run's start, so the run cannot have a second
   activation. Ended by the response to that commit, or by `Runs.end`.
 - `ActiveRun.is_blocked`: its run is waiting for `max_runs`. Ended by the store's resumption
@@ -24,7 +24,8 @@ and with a `Wait`:
 - `Actor.late_streams`: a call's failure is not recorded yet, because the program may be about to
   stop. Only other clients' calls to methods start. Ended by `HeldCalls`.
 - `Actor.paused`: a message failed. Later messages wait behind it, while calls continue. Ended by
-  the `RESUME` timer, by `Turns.resume_messages` for a held failure, or when the message is dropped.
+  the `RESUME` timer, by `Turns.resume_messages` for a held failure, when the message is dropped, or
+  when a creation, which may overtake it, succeeds.
 - `Placeholders.waiting`: the calls that precede its next message have not arrived. Ended when they
   arrive, or when the kept calls replace them after their caller's session ends.
 - `Slot.draining`, `Handover.waiting`: its slot is assigned to another host and is holding back

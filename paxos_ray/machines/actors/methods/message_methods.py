@@ -8,6 +8,7 @@ from paxos_ray.machines.actors.methods.parent_links import ParentLinks
 from paxos_ray.machines.actors.schema.family_rows import PARENT, Parent, id_of_delayed
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import (
+    CREATIONS,
     KEYED_MARK,
     NO_TIMER,
     Delivery,
@@ -48,7 +49,8 @@ class MessageMethods(ParentLinks):
         Raises `UnknownMethod` or `TooManyMessages` if the message is rejected.
         """
         current = self._hosts.deployment
-        if method not in current["methods"]:
+        is_creation = method in CREATIONS and context.level >= Feature.CREATED_ACTORS
+        if method not in current["methods"] and not is_creation:
             listed = ", ".join(map(str, current["methods"]))
             raise UnknownMethod(f"{current['class']} has no public method {method!r}, but {listed}")
         if parent is not None:

@@ -62,6 +62,11 @@ TurnName = tuple[str, int]
 
 NO_CALLER: Final = ""
 
+CREATE: Final = "<create>"
+GET_OR_CREATE: Final = "<get or create>"
+CREATIONS: Final = frozenset((CREATE, GET_OR_CREATE))
+"""The pseudo-methods that pass their arguments to the constructor. See `Actors.create`."""
+
 NO_TIMER: Final = ""
 """The timer name in the `Delivery` of a message that does not come from a timer."""
 
