@@ -42,7 +42,8 @@ class ChangeRequests(Dissemination):
         present = self.government.citizens.get(citizen.id)
         if present is not None:
             if present.cookie != citizen.cookie:
-                return None, f"{citizen.id} is still a citizen: remove it before you add it again"
+                advice = "add the newcomer under a new ID, and then remove the old one"
+                return None, f"{citizen.id} is still a citizen: {advice}"
             return self._confirm_change(self.government.arrived[citizen.id])
         waiting = self.join_requests.get(citizen.id)
         if waiting is not None and waiting[0].citizen.cookie != citizen.cookie:
@@ -62,7 +63,10 @@ class ChangeRequests(Dissemination):
         self.emigrants.setdefault(id, []).append(ticket)
         self._invalidate_cache()
         if next_change(self.government, self._view(self._report)) is None:
-            return ticket, f"{id} stays until another citizen can take its seat"
+            return (
+                ticket,
+                f"{id} stays until another citizen can take its seat: add one under a new ID",
+            )
         return ticket, None
 
     def hand_over(self, id: str) -> None:

@@ -265,6 +265,13 @@ def test_the_receipt_says_so_if_a_removal_must_wait() -> None:
     assert "stays until" in receipt.why
 
 
+def test_both_receipts_tell_a_voter_that_lost_its_disk_to_use_a_new_id() -> None:
+    island = Island("ab", "c")
+    leader = island["a"]
+    assert "new ID" in str(leader.embark(island.now, REPUBLIC, citizen("c", "new")).why)
+    assert "new ID" in str(leader.emigrate(island.now, "c").why)
+
+
 def test_a_call_before_the_founding() -> None:
     fresh = Legislator("z")
     before = observed(fresh)
