@@ -30,7 +30,7 @@ from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Outcome
 from paxos_ray.machines import Replica
 from paxos_ray.storage.applied import AppliedRecord
-from paxos_ray.storage.directory import claim_directory
+from paxos_ray.storage.directory import claim_directory, write_ignore_file
 from paxos_ray.storage.disk import CheckpointWriter, Disk, NoRoom, Outdated
 from paxos_ray.storage.disk_space import write_problem
 from paxos_ray.storage.file import (
@@ -73,6 +73,7 @@ class Persistence:
         # stop the citizen again, and Ray would restart it forever instead of reporting it dead.
         if state.surroundings.was_restarted and (why := write_problem(path.parent)):
             raise StorageError(path, f"its disk cannot be written: {why}")
+        write_ignore_file(path.parent, sync)
         self.is_restart = identity.returns or state.surroundings.was_restarted
         """Whether the citizen has run before and must call `resume`."""
         if self.is_restart:

@@ -27,7 +27,12 @@ from paxos_ray.island.backups.saved_state import restored_event, saved_state
 from paxos_ray.island.stored_launch import for_next_launch
 from paxos_ray.storage.backups.backup_file import BackupFile
 from paxos_ray.storage.backups.encryption import PrivateKeys
-from paxos_ray.storage.directory import RESTORED, delete_unfinished, mark_restore
+from paxos_ray.storage.directory import (
+    RESTORED,
+    delete_ignore_file,
+    delete_unfinished,
+    mark_restore,
+)
 from paxos_ray.storage.inventory import StoredCitizen, citizen_paths, is_unfinished
 from paxos_ray.storage.locations import write_bytes
 from paxos_ray.storage.paths import is_same, is_url
@@ -210,5 +215,6 @@ def _marked_unfinished(directory: Path, leftovers: Sequence[StoredCitizen]) -> I
         with suppress(OSError):  # on failure, the marker stays
             delete_unfinished([str(path) for path in citizen_paths(directory)])
             (directory / RESTORED).unlink(missing_ok=True)
+            delete_ignore_file(directory)
             mark_restore(str(directory), unfinished=bool(leftovers))
         raise

@@ -1,4 +1,4 @@
-"""An island's directory on one node: locking, restore markers and file cleanup.
+"""An island's directory on one node: locking, marker files and file cleanup.
 
 Other releases run `delete_lock`, `mark_restore`, `delete_unfinished` and `sweep` as Ray tasks, so
 do not rename these functions or `Citizens`.
@@ -21,6 +21,7 @@ from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
 from paxos_ray.storage.large_values import folders_in
 from paxos_ray.storage.locations import make_directory, write_bytes
 from paxos_ray.storage.owner import owner_problem
+from paxos_ray.system_files import sync_to_disk
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.signing import recovery_count, root_of
 
@@ -38,6 +39,22 @@ FOUNDING = ".founding"
 
 RESTORED = ".restored"
 """The name of the file that records which backup `embed` restored."""
+
+_IGNORE_FILE = ".gitignore"
+_IGNORE_RULES = b"""\
+# Written by paxos_ray, to keep an island's files out of Git and out of Ray's uploads.
+/*.citizen
+/*.citizen-*
+/*-%s.values
+/.founding
+/.gitignore
+/.lock
+/.owner
+/.owner.*
+/.restored
+/.stored
+""" % (b"[0-9a-f]" * 12)
+"""The directory may also contain the user's files, so these match only the island's."""
 
 _LOCK_TIMEOUT_S = 2.0  # an earlier island's citizens may still be exiting
 _RETRY_DELAY_S = 0.05
@@ -100,7 +117,7 @@ def _is_at(file: int, path: Path) -> bool:
 
 
 def delete_lock(directory: str) -> None:
-    """Delete the lock file and the `STORED` marker unless a citizen holds the lock.
+    """Delete the lock file, `STORED` and the `.gitignore` unless a citizen holds the lock.
 
     Deleting a held lock would leave that citizen's island unprotected.
     """
@@ -115,6 +132,31 @@ def delete_lock(directory: str) -> None:
             time.sleep(_RETRY_DELAY_S)
         if _is_at(file.fileno(), path):
             Path(directory, STORED).unlink(missing_ok=True)
+            delete_ignore_file(Path(directory))
+            path.unlink()
+
+
+def write_ignore_file(directory: Path, sync: bool) -> None:
+    """Create a `.gitignore` unless one exists. Errors are ignored, so that a citizen can start.
+
+    Without it, Ray would upload the files with a `working_dir`, beyond the reach of any erasure.
+    """
+    path = directory / _IGNORE_FILE
+    with contextlib.suppress(OSError):
+        path.touch(exist_ok=False)
+        try:
+            path.write_bytes(_IGNORE_RULES)
+            if sync:
+                sync_to_disk(path)
+        except OSError:
+            path.unlink()
+
+
+def delete_ignore_file(directory: Path) -> None:
+    """Delete the `.gitignore` unless the user wrote or edited it."""
+    path = directory / _IGNORE_FILE
+    with contextlib.suppress(OSError):
+        if path.read_bytes() == _IGNORE_RULES:
             path.unlink()
 
 

@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from paxos_ray.storage.directory import FOUNDING, RESTORED, STORED, delete_lock
+from paxos_ray.storage.directory import FOUNDING, RESTORED, STORED, delete_ignore_file, delete_lock
 from paxos_ray.storage.file import SUFFIX, CitizenFile, StoredLog, size_on_disk
 from paxos_ray.storage.inventory import (
     NodeDirectory,
@@ -123,6 +123,7 @@ def delete(directory: str) -> None:
             for folder in folders_in(path):
                 with contextlib.suppress(FileNotFoundError):
                     shutil.rmtree(folder)
+            delete_ignore_file(path)  # a copied directory may have had no lock file
             for file in sorted(path.glob(f"{OWNER}*"), reverse=True):  # delete the lock last
                 file.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
