@@ -46,7 +46,7 @@ PUBLIC |= {"paxos_ray.island.run_logs"}
 # Only commands use the embedded island of another process.
 PUBLIC |= {"paxos_ray.remote_clients.stored_folder"}
 # Only the command runs a gateway. Commands read addresses as `attach` does.
-PUBLIC |= {"paxos_ray.gateway.running", "paxos_ray.wire.addresses"}
+PUBLIC |= {"paxos_ray.gateway.running", "paxos_ray.gateway.certificate", "paxos_ray.wire.addresses"}
 # A command waits only briefly for its gateway.
 PUBLIC |= {"paxos_ray.remote_clients.island"}
 # Options read paths as the API does. Its public home would load the simulator.

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import ssl
 from collections.abc import Callable
 from concurrent.futures import wait
 from pathlib import Path
 
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.gateway.certificate import Certificate
 from paxos_ray.gateway.folder_upstream import FolderUpstream
 from paxos_ray.gateway.server import DRAIN_TIMEOUT_S, Gateway
 from paxos_ray.gateway.upstream import Upstream
@@ -27,7 +27,7 @@ def run_gateway(
     folder: str | None,
     secret: bytes,
     listener: socket.socket,
-    tls: ssl.SSLContext | None,
+    tls: Certificate | None,
     max_connections: int,
     on_start: Callable[[], None],
 ) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from paxos_ray.client.event_loop import set_outcome
+from paxos_ray.gateway.certificate import Certificate
 from paxos_ray.gateway.connection import Connection
 from paxos_ray.gateway.greeted_line import Admission
 from paxos_ray.gateway.upstream import Upstream
@@ -32,6 +32,7 @@ DRAIN_TIMEOUT_S = 2.0
 """How long a stopping gateway waits for the responses to calls in flight."""
 
 _TLS_HANDSHAKE = b"\x16"
+_PROXY_HEADERS = b"PROXY ", b"\r\n\r\n\0\r"  # how versions 1 and 2 of the PROXY protocol start
 _ACCEPT_RETRY_DELAY_S = 0.1
 
 
@@ -42,22 +43,23 @@ class Gateway:
         self,
         upstream: Upstream,
         credentials: Credentials,
-        tls: ssl.SSLContext | None,
+        certificate: Certificate | None,
         max_connections: int,
     ) -> None:
         self._upstream = upstream
-        self._tls = tls
+        self._certificate = certificate
         self._max_connections = max_connections
         self._admission = Admission(
             island_digest=name_digest(upstream.name),
             key=key_of(credentials),
-            needs_tls=tls is not None,
+            needs_tls=certificate is not None,
             vacancy=self._vacancy,
-            is_ready=lambda: upstream.problem is None and not self._is_stopping,
+            is_ready=self._is_ready,
         )
         self._connections: set[Connection] = set()
         self._strangers: dict[str, list[asyncio.Task[None]]] = {}  # by IP address, oldest first
         self._is_stopping = False
+        self._has_warned_of_proxy = False
 
     async def serve(
         self, listener: socket.socket, on_start: Callable[[], None], stop: asyncio.Event
@@ -76,6 +78,8 @@ class Gateway:
         work = self._upstream.run(), self._accept(listener), self._send_heartbeats()
         tasks: list[asyncio.Task[Any]] = [asyncio.create_task(coroutine) for coroutine in work]
         tasks += asyncio.create_task(announce()), asyncio.create_task(stop.wait())
+        if self._certificate is not None:
+            tasks.append(asyncio.create_task(self._certificate.keep_current()))
         try:
             finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             await self._drain()
@@ -85,6 +89,10 @@ class Gateway:
             for task in (*tasks, *(task for own in self._strangers.values() for task in own)):
                 task.cancel()
             await asyncio.wait(tasks)  # they must stop using the listener before it is closed
+
+    def _is_ready(self) -> bool:
+        is_trusted = self._certificate is None or self._certificate.is_valid
+        return is_trusted and self._upstream.problem is None and not self._is_stopping
 
     def _vacancy(self) -> Verdict:
         if self._is_stopping:
@@ -139,13 +147,17 @@ class Gateway:
                 accepted.setblocking(False)
                 accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 await _readable(accepted)
+                first_bytes = accepted.recv(len(_PROXY_HEADERS[0]), socket.MSG_PEEK)
+                if first_bytes in _PROXY_HEADERS and not self._has_warned_of_proxy:
+                    self._has_warned_of_proxy = True
+                    log.warning("the gateway rejects the PROXY protocol: turn it off in the proxy")
                 # Without TLS, a caller can still be a probe, or be told that it needs TLS.
-                is_tls = accepted.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE
+                certificate = self._certificate if first_bytes.startswith(_TLS_HANDSHAKE) else None
                 connection = Connection(self._upstream, self._admission)
                 await asyncio.get_running_loop().connect_accepted_socket(
                     lambda: connection,
                     socket.socket(fileno=accepted.detach()),
-                    ssl=self._tls if is_tls else None,
+                    ssl=None if certificate is None else certificate.context,
                 )
                 await self._register(connection)
 

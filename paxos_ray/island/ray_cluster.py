@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -21,6 +22,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.tracing import untraced
 from paxos_ray.fork_safety import module_lock
+from paxos_ray.lines.tls import uses_tls
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.transport.ray_calls import as_remote
@@ -32,6 +34,9 @@ T = TypeVar("T")
 _CONNECT_TIMEOUT_S = 3.0
 _VERSION_MISMATCH = "Version mismatch"
 """The start of Ray's error when the Ray or Python version differs from the cluster's."""
+
+_HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_HTTP2_SETTINGS = b"\x04"  # the type of a gRPC server's first frame, in its fourth byte
 
 _connecting = module_lock(globals(), "_connecting", threading.Lock)
 
@@ -108,6 +113,10 @@ def _connect(address: str) -> None:
         raise NoCluster(
             "the address of a Ray cluster has no user or password: give only what follows the @. "
             "A token belongs in RAY_AUTH_TOKEN, with RAY_AUTH_MODE=token."
+        )
+    if re.match(r"[^/]*:\d+[/?#&,]", address):  # not quoted, since a secret may follow
+        raise NoCluster(
+            "a Ray cluster's address ends with its port. A gateway's starts with paxos-ray://"
         )
     port_open = _check_port(address)
     namespace = os.environ.get("RAY_NAMESPACE") or None  # within Ray, only Ray Client reads it
@@ -195,15 +204,30 @@ def _current_cluster() -> Cluster:
 def _check_port(address: str) -> bool:
     """Return True if something is listening at `address`, or False if it has no port.
 
-    Raises `NoCluster` if nothing is listening, because Ray would keep retrying for over a minute.
+    Raises `NoCluster` if nothing or another kind of server is listening, because Ray would keep
+    retrying for over a minute.
     """
+    from paxos_ray.lines.gateway_protocol import MARK
+
     machine, _, port = address.removeprefix("ray://").rpartition(":")
     if not machine or not port.isdecimal():
         return False
     try:
-        socket.create_connection((machine, int(port)), timeout=_CONNECT_TIMEOUT_S).close()
+        connection = socket.create_connection((machine, int(port)), timeout=_CONNECT_TIMEOUT_S)
     except (OSError, OverflowError) as error:
         raise _no_cluster(address, error, False) from None
+    response = b""  # a server that stays silent may be a busy head
+    with connection, suppress(OSError):
+        connection.sendall(_HTTP2_PREFACE)
+        response = connection.recv(len(MARK))
+    advice = f"use the address paxos-ray://{machine}:{port}"
+    if response == MARK:
+        raise NoCluster(f"the server at {address} is a gateway, not a Ray cluster: {advice}")
+    if response[3:4] not in (b"", _HTTP2_SETTINGS) and not uses_tls():
+        raise NoCluster(
+            f"no Ray cluster at {address}: another kind of server responds there. Check the port "
+            f"and RAY_USE_TLS. If it leads to a gateway, {advice}"
+        )
     return True
 
 

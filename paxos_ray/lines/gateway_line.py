@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import cast
 
 from typing_extensions import override
@@ -27,13 +28,18 @@ from paxos_ray.lines.line import Done, Line
 from paxos_ray.lines.parts import PartedFrames
 from paxos_ray.wire.addresses import Endpoint
 from paxos_ray.wire.errors import NotAdmitted, UnknownIsland, UpgradeNeeded, WrongSecret
-from paxos_ray.wire.signing import Credentials
+from paxos_ray.wire.signing import WHITESPACE_ADVICE, Credentials
 
 CONNECT_TIMEOUT_S = 3.0
 """How long a gateway has to accept a connection and finish both handshakes."""
 
 MAX_MISSED_HEARTBEATS = 6
 """Heartbeats are counted instead of timed, so that a pause of this process counts only once."""
+
+_HOSTNAME_MISMATCH = 62  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH
+_PROXY_ADVICE = (
+    "If a proxy or load balancer is in front of the gateway, turn off its PROXY protocol"
+)
 
 
 class GatewayLine(Line):
@@ -119,6 +125,9 @@ class GatewayLine(Line):
         gateway = f"the gateway at {self._endpoint}"
         if reception.mark != MARK:
             return NotAdmitted(f"the server at {self._endpoint} is not a gateway: check the port")
+        if reception.verdict == Verdict.OLD_VERSION and reception.version <= VERSION:
+            # This process cannot be too old. Gateways also respond like this to other protocols.
+            return NotAdmitted(f"{gateway} received an altered greeting. {_PROXY_ADVICE}")
         if reception.version < OLDEST_VERSION or reception.verdict == Verdict.OLD_VERSION:
             older = "the gateway" if reception.version < VERSION else "this process"
             return UpgradeNeeded(
@@ -132,8 +141,8 @@ class GatewayLine(Line):
                 f"{gateway} serves another island than {self._island!r}: check the name and port"
             ),
             Verdict.WRONG_SECRET: WrongSecret(
-                f"{gateway} rejected the secret: pass the one that it was started with. Spaces "
-                "and line breaks count as part of a secret"
+                f"{gateway} rejected the secret: pass the one that it was started with. "
+                f"{WHITESPACE_ADVICE}"
             ),
             Verdict.FULL: ConnectionError("it has reached its --max-connections"),
             Verdict.STOPPING: ConnectionError("it is stopping"),
@@ -150,12 +159,9 @@ async def connect_to_gateway(
     `UpgradeNeeded` if the configuration is wrong.
     """
     line = GatewayLine(island, endpoint, credentials)
-    name = None if tls is None else endpoint.host
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            await asyncio.get_running_loop().create_connection(
-                lambda: line, ip, endpoint.port, ssl=tls, server_hostname=name
-            )
+            await _open(line, endpoint, ip, tls)
             try:
                 await line.ready
             except BaseException:
@@ -172,7 +178,8 @@ async def connect_to_gateway(
             raise line.failure from None
         raise NotAdmitted(
             f"the server at {endpoint} did not complete the TLS handshake ({error.reason}): check "
-            "the port. If it is a gateway without a certificate, add ?tls=off to the URL"
+            "the port. If it is a gateway without a certificate, add ?tls=off to the URL. "
+            f"{_PROXY_ADVICE}"
         ) from None
     except TimeoutError:
         raise TimeoutError("it did not respond") from None
@@ -183,3 +190,15 @@ async def connect_to_gateway(
     if not line.methods:
         raise line.failure
     return line
+
+
+async def _open(line: Line, endpoint: Endpoint, ip: str, tls: ssl.SSLContext | None) -> None:
+    """Connect `line`. A certificate may list a name that ends with a dot with or without it."""
+    loop, name = asyncio.get_running_loop(), endpoint.host
+    connect = partial(loop.create_connection, lambda: line, ip, endpoint.port, ssl=tls)
+    try:
+        await connect(server_hostname=None if tls is None else name.removesuffix("."))
+    except ssl.SSLCertVerificationError as error:
+        if error.verify_code != _HOSTNAME_MISMATCH or not name.endswith("."):
+            raise
+        await connect(server_hostname=name)

@@ -6,10 +6,9 @@ import asyncio
 import pickle
 import random
 import socket
-import ssl
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, NamedTuple
 
 from typing_extensions import override
@@ -22,9 +21,9 @@ from paxos_ray.embedding.command_calls import ATTACH, CALL, ClientWelcome, Reque
 from paxos_ray.embedding.gateway_calls import GatewayWelcome, lane_of
 from paxos_ray.embedding.owner_finder import introduce
 from paxos_ray.embedding.owner_record import Owner
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, GatewayLine, connect_to_gateway
 from paxos_ray.lines.line import Line
+from paxos_ray.lines.tls import Trust
 from paxos_ray.local.server import Done
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.pickling.other_pythons import other_pythons
@@ -58,7 +57,6 @@ class _Candidate(NamedTuple):
     ip: str
 
 
-@renew_property_locks
 class GatewayProxy(AttachedProxy):
     """Connects to any gateway at the target's URL that can reach the island.
 
@@ -72,6 +70,7 @@ class GatewayProxy(AttachedProxy):
 
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
         self._address = parse_gateway(target.location)
+        self._trust = Trust(self._address.authority)
         self._backoff = Backoff(*RETRY_DELAYS_S)
         self._random = random.Random()  # the program may have seeded the global one
         self._last_used: _Candidate | None = None
@@ -148,7 +147,8 @@ class GatewayProxy(AttachedProxy):
                 f"a gateway needs its secret: pass secret= to attach, or set {SECRET_VARIABLE}; on "
                 "the command line, `paxos-ray --secret-file FILE …`"
             )
-        line = await connect_to_gateway(self.name, *candidate, credentials, self._tls)
+        tls = self._trust.context() if self._address.uses_tls else None
+        line = await connect_to_gateway(self.name, *candidate, credentials, tls)
         with ExitStack() as on_failure:
             on_failure.callback(line.close)
             if (fields := await introduce(line, ATTACH, NO_SECRET)) is None:
@@ -169,17 +169,6 @@ class GatewayProxy(AttachedProxy):
         line.on_heartbeat = self._note_silence
         self.client.use_line(line)
         return line
-
-    @cached_property
-    def _tls(self) -> ssl.SSLContext | None:
-        if not self._address.uses_tls:
-            return None
-        try:
-            return ssl.create_default_context(cafile=self._address.authority or None)
-        except OSError as error:
-            raise InvalidArgument(
-                f"the certificates in {self._address.authority} cannot be read: {error.strerror}"
-            ) from None
 
 
 async def _look_up(endpoint: Endpoint) -> Sequence[tuple[Any, ...]]:

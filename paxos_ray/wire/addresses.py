@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from pathlib import Path
 from typing import NamedTuple, TypeGuard
 from urllib.parse import quote, unquote
 
@@ -17,6 +18,7 @@ _LIKE_A_GATEWAY = re.compile(r"""[\s"']*(https?|paxos([-_]?ray)?):/""", re.IGNOR
 _HOST = r"\[(?P<ipv6>[\da-f:.]+)\]|(?P<name>(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?)"
 _ENDPOINT = rf"(?a)(?:{_HOST})(?::(?P<port>\d{{1,5}}))?"
 _FORM = f"write {GATEWAY_SCHEME}HOST:PORT[,HOST:PORT], optionally with ?ca=FILE or ?tls=off"
+_NO_SECRET = "Pass the secret separately"
 
 
 class Endpoint(NamedTuple):
@@ -68,8 +70,9 @@ def checked_address(address: object, storage: object) -> str:
     if isinstance(address, os.PathLike):
         return os.path.abspath(os.path.expanduser(os.fsdecode(address)))
     if not isinstance(address, str) or address in ("", "local"):
+        shown = repr(address) if isinstance(address, str) else type(address).__name__
         raise InvalidArgument(
-            f"address must be a gateway's URL, a folder or a running Ray cluster, not {address!r}"
+            f"address must be a gateway's URL, a folder or a running Ray cluster, not {shown}"
         )
     if _LIKE_A_GATEWAY.match(address) and not is_gateway(address):
         raise InvalidArgument(f"address is not a gateway's URL: {_FORM}, without spaces or quotes")
@@ -85,15 +88,23 @@ def parse_gateway(url: str) -> GatewayAddress:
     if option in ("", "tls=off"):
         return GatewayAddress(endpoints, uses_tls=not option)
     name, _, file = option.partition("=")
-    if name != "ca" or not file or "&" in file:
-        raise InvalidArgument(f"a gateway's address has an invalid option: {_FORM}")
     authority = os.path.expanduser(unquote(file, errors="surrogateescape"))
+    if name != "ca" or not file or "&" in file or _has_suffix(file, authority):
+        raise InvalidArgument(f"a gateway's address has an invalid option: {_FORM}. {_NO_SECRET}")
     return GatewayAddress(endpoints, authority=os.path.abspath(authority))
+
+
+def _has_suffix(file: str, path: str) -> bool:
+    """Return whether something follows the file in `?ca=`. Errors about `path` would quote it."""
+    is_suspect = "#" in file or "?" in file or any(map(os.path.isfile, Path(path).parents))
+    return is_suspect and not os.path.exists(path)
 
 
 def _parse_endpoint(text: str) -> Endpoint:
     match = re.fullmatch(_ENDPOINT, text)
     port = 0 if match is None else int(match["port"] or GATEWAY_PORT)
     if match is None or not 0 < port < 1 << 16:
-        raise InvalidArgument(f"{text!r} is not a gateway's host and port: {_FORM}")
+        raise InvalidArgument(
+            f"a gateway's address has an invalid host or port: {_FORM}. {_NO_SECRET}"
+        )
     return Endpoint(match["ipv6"] or match["name"], port)

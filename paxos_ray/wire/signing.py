@@ -37,9 +37,13 @@ _ADVICE = (
     f"pass secret= to launch, attach or recover, or set {SECRET_VARIABLE}; on the command line, "
     "`paxos-ray --secret-file FILE …`"
 )
+WHITESPACE_ADVICE = (
+    "Spaces and line breaks count as part of a secret. So does a final newline in secret= or "
+    f"{SECRET_VARIABLE}, but --secret-file drops it, so one file can yield two different secrets"
+)
 _MISMATCH = (
-    f"wrong secret, or the handle belongs to another island with this name: {_ADVICE}. Spaces and "
-    "line breaks count as part of a secret"
+    f"wrong secret, or the handle belongs to another island with this name: {_ADVICE}. "
+    f"{WHITESPACE_ADVICE}"
 )
 
 

@@ -11,7 +11,8 @@ from paxos_ray.lines import gateway_line
 from paxos_ray.lines.gateway_protocol import MARK, RECEPTION, Verdict
 from paxos_ray.remote_clients import gateway_client, gateway_proxy
 from paxos_ray.wire.addresses import parse_gateway
-from tests.gateway.peers import local_gateway
+from paxos_ray.wire.signing import credentials_of
+from tests.gateway.peers import CREDENTIALS, Peer, local_gateway
 from tests.support.gateways import SECRET, disconnect, make_certificate
 from tests.support.guide_project import reserved_port
 from tests.support.soon import SOON_S, until
@@ -46,6 +47,82 @@ def test_a_wrong_name_or_secret(served):
         call(url, secret="x" * 16)
     with pytest.raises(paxos_ray.SecretNeeded, match="a gateway needs its secret"):
         call(url, secret=None)
+
+
+def test_a_final_newline_in_the_secret_is_explained(served, monkeypatch):
+    monkeypatch.setenv("PAXOS_RAY_SECRET", f"{SECRET}\n")
+    explanation = "final newline.*PAXOS_RAY_SECRET.*--secret-file drops"
+    with pytest.raises(paxos_ray.WrongSecret, match=explanation):
+        call(served.gateway.url, secret=None)
+    with pytest.raises(paxos_ray.WrongSecret, match=explanation):  # as the island itself does
+        CREDENTIALS.verify("call", credentials_of("shop", None).sign("call", b""))
+
+
+@pytest.mark.slow
+def test_a_gateways_address_without_the_scheme(served):
+    endpoint = f"127.0.0.1:{served.gateway.port}"
+    served.finish(f"""
+        import pytest, ray
+        ray.init = lambda *_, **__: pytest.fail("Ray would wait for minutes")
+        for address in ("{endpoint}", "ray://{endpoint}"):
+            with pytest.raises(paxos_ray.NoCluster, match="is a gateway.*paxos-ray://{endpoint}"):
+                paxos_ray.attach("shop", address=address, timeout_s=6)
+    """)
+
+
+@pytest.fixture
+def without_ray(monkeypatch):
+    monkeypatch.setattr("ray.is_initialized", lambda: False)
+    monkeypatch.setattr("ray.init", lambda *_, **__: pytest.fail("Ray would wait for minutes"))
+
+
+@pytest.mark.parametrize("response", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\x15\3\3\0\2\2\x46"])
+def test_a_load_balancers_address_without_the_scheme(without_ray, response):
+    with server_that_sends(response) as port, pytest.raises(paxos_ray.NoCluster) as raised:
+        call(f"127.0.0.1:{port}")
+    assert f"paxos-ray://127.0.0.1:{port}" in str(raised.value)
+
+
+@pytest.mark.parametrize("rest", ["?ca=hidden", ",127.0.0.1:2", "#hidden", "/hidden"])
+def test_a_url_without_the_scheme(without_ray, monkeypatch, rest):
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: pytest.fail("looked up"))
+    with pytest.raises(paxos_ray.NoCluster, match="starts with paxos-ray://") as raised:
+        call(f"127.0.0.1:1{rest}")
+    assert "hidden" not in str(raised.value)
+
+
+@contextmanager
+def proxy_that_prepends(header, port):
+    """Yield the port of a proxy that forwards one request and its response."""
+
+    def serve():
+        with listener.accept()[0] as client, Peer(port) as upstream, suppress(ConnectionError):
+            upstream.socket.sendall(header + client.recv(1 << 16))
+            client.sendall(upstream.until_closed())
+            while client.recv(1 << 16):
+                pass
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        yield listener.getsockname()[1]
+
+
+@pytest.mark.parametrize("option", ["?tls=off", ""])
+@pytest.mark.parametrize(
+    "header",
+    [b"PROXY TCP4 127.0.0.1 127.0.0.1 1 2\r\n", b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"],
+    ids=["v1", "v2"],
+)
+def test_the_proxy_protocol(header, option, caplog, monkeypatch):
+    monkeypatch.setattr(gateway_line, "CONNECT_TIMEOUT_S", SOON_S)
+    with local_gateway() as local:
+        for _ in range(2):
+            with (
+                proxy_that_prepends(header, local.port) as port,
+                pytest.raises(paxos_ray.NotAdmitted, match="PROXY protocol"),
+            ):
+                call(f"paxos-ray://127.0.0.1:{port}{option}")
+    assert caplog.text.count("PROXY protocol") == 1, "the gateway logs it once"
 
 
 def test_certificates(served, tmp_path, monkeypatch):
@@ -118,12 +195,30 @@ def test_other_servers(response, error, text, monkeypatch):
     [
         *("", "a:0", "a:65536", "a:b", "a,", "a/shop", "a..b", "::1", "a b", "x" * 64),
         *("a?tls=on", "a?ca=", "a?tls=off&ca=b", "a?ca=b&tls=off", "a?secret=hidden", "hidden@a"),
+        *("a/hidden", "a:1#hidden", "a&secret=hidden", "a:hidden", "a?tls=off#hidden"),
+        *("a?ca=b&hidden", "a?ca=b#hidden", "a?ca=b?hidden", "a?ca=ca.pem/hidden/hidden"),
     ],
 )
-def test_invalid_urls(address):
+def test_invalid_urls(address, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "ca.pem").touch()
     with pytest.raises(paxos_ray.InvalidArgument) as raised:
         paxos_ray.attach("shop", address=f"paxos-ray://{address}")
     assert "hidden" not in str(raised.value)
+
+
+@pytest.mark.parametrize("rest", ["a/hidden", "a:1#hidden", "a&hidden", "hidden@a", "a?hidden"])
+def test_a_url_in_the_wrong_place_is_not_quoted_with_its_secret(rest):
+    url = f"paxos-ray://{rest}"
+    for options in ({"storage": url}, {"address": url.encode()}):
+        with pytest.raises(paxos_ray.InvalidArgument) as raised:
+            paxos_ray.attach("shop", **options)
+        assert "hidden" not in str(raised.value)
+
+
+def test_an_existing_authority_file_can_have_any_name(tmp_path):
+    (tmp_path / "ca#1?").touch()
+    assert parse_gateway(f"paxos-ray://a?ca={tmp_path}/ca#1?").authority == f"{tmp_path}/ca#1?"
 
 
 @pytest.mark.parametrize("options", [{"address": 3}, {"address": ""}, {"storage": "b"}])

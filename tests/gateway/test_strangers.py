@@ -11,6 +11,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from paxos_ray.gateway import server
+from paxos_ray.gateway.certificate import Certificate
 from paxos_ray.lines import frames
 from paxos_ray.lines.gateway_protocol import MARK, RECEPTION, Verdict
 from paxos_ray.lines.handshake import REPLY_BYTES
@@ -30,11 +31,9 @@ def local():
 
 @pytest.fixture(scope="module")
 def contexts(tmp_path_factory):
-    """The TLS contexts of a gateway and its client."""
+    """A gateway's certificate and its client's TLS context."""
     certificate = make_certificate(tmp_path_factory.mktemp("tls") / "gateway.pem")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(certificate)
-    return context, ssl.create_default_context(cafile=certificate)
+    return Certificate(certificate), ssl.create_default_context(cafile=certificate)
 
 
 def mutated(chance, data):

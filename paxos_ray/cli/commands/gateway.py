@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import os
 import socket
-import ssl
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -18,6 +17,9 @@ from paxos_ray.cli.listeners import bind, is_loopback
 from paxos_ray.cli.options import IslandName
 from paxos_ray.cli.output.render import print_line, say
 from paxos_ray.wire.addresses import GATEWAY_PORT, Endpoint, GatewayAddress, is_folder
+
+if TYPE_CHECKING:
+    from paxos_ray.gateway.certificate import Certificate
 
 _HEAD_TIMEOUT_S = 86_400  # the gateway exits sooner, along with its node
 
@@ -37,7 +39,8 @@ def gateway(
             "--certificate",
             metavar="FILE",
             parser=options.path("file"),
-            help="Use TLS with the certificate chain and private key in this PEM file.",
+            help="Use TLS with the certificate chain and private key in this PEM file, which is "
+            "loaded again when it changes.",
         ),
     ] = None,
     private_key: Annotated[
@@ -88,7 +91,7 @@ def gateway(
             "…`, or set PAXOS_RAY_SECRET. If the island has none, use `openssl rand -hex 16`",
             Exit.USAGE,
         )
-    tls = _tls_context(listen, certificate, private_key, no_tls)
+    tls = _load_certificate(listen, certificate, private_key, no_tls)
     folder = address if is_folder(address) else None
     # By default, Ray kills this process once the head has been down for a minute.
     os.environ.setdefault("RAY_gcs_rpc_server_reconnect_timeout_s", str(_HEAD_TIMEOUT_S))
@@ -102,9 +105,11 @@ def gateway(
         secret.try_candidates(run)
 
 
-def _tls_context(
+def _load_certificate(
     listen: str, certificate: Path | None, private_key: Path | None, no_tls: bool
-) -> ssl.SSLContext | None:
+) -> Certificate | None:
+    from paxos_ray.gateway.certificate import Certificate
+
     if certificate is None:
         if private_key is not None:
             raise CommandError("--private-key needs --certificate", Exit.USAGE)
@@ -117,17 +122,14 @@ def _tls_context(
         return None
     if no_tls:
         raise CommandError("use either --certificate or --no-tls", Exit.USAGE)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.num_tickets = 0  # clients do not resume sessions
     try:
-        context.load_cert_chain(certificate, private_key, password=b"")  # never prompts
+        return Certificate(certificate, private_key)
     except OSError as error:
         raise CommandError(
             f"the certificate {certificate} cannot be used: {error.strerror}. It must be a PEM "
             "file, with its unencrypted key in the same file or in --private-key",
             Exit.USAGE,
         ) from None
-    return context
 
 
 def _announce(listener: socket.socket, uses_tls: bool) -> None:
