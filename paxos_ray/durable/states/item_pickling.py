@@ -18,7 +18,7 @@ from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.durable.data.values import MESSAGE_BYTES, plain_pickle, too_large
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.states.state_pickling import stored_code
+from paxos_ray.durable.states.state_pickling import state_digest, stored_code
 from paxos_ray.machines.actors.schema.item_rows import StoredItem
 from paxos_ray.machines.errors import (
     CannotSnapshot,
@@ -30,7 +30,6 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.pickling.by_value import code_in_pickles, key_of, pack, resolve
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher
 from paxos_ray.machines.pickling.layouts import layout_of
-from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 
@@ -116,7 +115,7 @@ class ItemPickler:
                     "has one, and collections cannot be nested. Use "
                     'its copy(), or one DurableDict with keys such as "room/7", or more actors'
                 )
-            reduced = self._class.reducer.reduce(part)
+            reduced = self._class.reducer.reduce(part, is_item=True)
             if reduced is not None:
                 return reduced
             code = code_in_pickles(part, self._class.catalogue)
@@ -150,7 +149,7 @@ class ItemPickler:
             repacked = plain_pickle(before) or self._pack(before, {})
             if repacked == packed:
                 return True
-            return is_query and structural_digest(before) == structural_digest(value)
+            return is_query and state_digest(before) == state_digest(value)
         return False
 
 

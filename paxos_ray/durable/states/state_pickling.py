@@ -5,6 +5,7 @@ None of them needs a new state format, so earlier releases can read the same pic
 
 from __future__ import annotations
 
+import itertools
 import sys
 from abc import ABCMeta
 from collections import Counter
@@ -22,8 +23,9 @@ from paxos_ray.durable.code.ray_handles import (
     load_handle,
 )
 from paxos_ray.durable.collections.base import DurableCollection
+from paxos_ray.durable.states.state_extras import extras_of
 from paxos_ray.machines.pickling.by_name import named_member
-from paxos_ray.machines.pickling.by_value import Catalogue, Key, reduce_cached
+from paxos_ray.machines.pickling.by_value import Catalogue, Key, count_arguments, reduce_cached
 from paxos_ray.machines.pickling.changed_classes import RowMatcher
 from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
 from paxos_ray.machines.pickling.layouts import Layout
@@ -136,8 +138,12 @@ def state_digest(state: Any) -> bytes:
 
 class _StateReader(StructureReader):
     def _object(self, value: Any) -> bytes:
-        is_collection = isinstance(value, DurableCollection)
-        return b"@%d;" % id(value) if is_collection else super()._object(value)
+        if isinstance(value, DurableCollection):
+            return b"@%d;" % id(value)
+        if type(value) is itertools.count:  # Python 3.14 cannot reduce it
+            return b"+" + self.of(count_arguments(value))
+        extras = extras_of(value)
+        return super()._object(value) + (self._state(extras) if extras else b"")
 
 
 def named_functions(functions: Iterable[FunctionType]) -> dict[Key, FunctionType]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import gc
+import itertools
 import os
 import sys
 import weakref
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import combinations
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
@@ -18,9 +18,10 @@ from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.process_values import is_generator, reduce_singleton
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE, LostHandle, is_ray_handle
 from paxos_ray.durable.code.shared_values import is_sampled
-from paxos_ray.durable.collections.base import DurableCollection
+from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import reduce_in_state
 from paxos_ray.durable.states.loaded_code import LoadedCode
+from paxos_ray.durable.states.state_extras import ExtrasReducer, may_have_extras
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
     attributes_of,
@@ -28,7 +29,8 @@ from paxos_ray.durable.states.state_pickling import (
     has_finalizer,
     intercepts_attributes,
 )
-from paxos_ray.machines.pickling.by_value import pack, resolve
+from paxos_ray.machines.pickling.array_contents import is_instance
+from paxos_ray.machines.pickling.by_value import count_arguments, pack, resolve
 from paxos_ray.machines.pickling.bytecode import assignments
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.database_rows import is_model
@@ -48,6 +50,8 @@ _VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
 
 Cloudpickle would store a view of a copy of the mapping.
 """
+
+_MAX_NESTED_ARRAYS: Final = 32  # how many items of each list or dict `check_views` examines
 
 _VIEW_WARNING: Final = (
     "the arrays `self.{}` and `self.{}` share memory, but become separate copies when the actor "
@@ -69,13 +73,18 @@ class StateReducer:
         self._catalogue = code.catalogue
         self._warn = warn
         self._ordinary: set[type] = set()
+        self._with_extras: set[type] = set()
+        self.extras = ExtrasReducer(warn)
         self._stored = Counter[type]()  # how often each sampled class was stored
         self._steps_with_rows: set[str] = set()
         self.needs_loader = False
         """Whether any state so far has contained a value that requires a `StateLoader`."""
 
-    def reduce(self, value: Any) -> tuple[Any, ...] | None:
-        """Return a value's reduction, or None for the default. Warn if its meaning will change."""
+    def reduce(self, value: Any, is_item: bool = False) -> tuple[Any, ...] | None:
+        """Return a value's reduction, or None for the default. Warn if its meaning will change.
+
+        Only states and collection items have extras. As in Ray, a step's result does not.
+        """
         if value is self._cls:
             return resolve, (*ACTOR_CLASS, b"")
         if self._code.renamed and id(value) in self._code.renamed:
@@ -85,6 +94,10 @@ class StateReducer:
         cls = type(value)
         if cls in self._ordinary:
             return None
+        if cls in self._with_extras:
+            return self.extras.reduce(value) if is_item or being_pickled.get() else None
+        if cls is itertools.count:
+            return cls, count_arguments(value)
         if issubclass(cls, DurableCollection):
             return reduce_in_state(value)
         if cls in _VIEWS:
@@ -108,6 +121,9 @@ class StateReducer:
             self._check_collection(value)
         elif is_model(cls):
             self.warn_of_row(cls)
+        elif may_have_extras(value):
+            self._with_extras.add(cls)
+            return self.reduce(value, is_item)
         else:
             self._ordinary.add(cls)
         return None
@@ -121,19 +137,23 @@ class StateReducer:
             self._warn(_ROW_WARNING.format(name, model.__qualname__))
 
     def check_views(self, attributes: dict[str, Any]) -> None:
-        """Warn if two actor attributes are writable arrays that share memory."""
+        """Warn if an attribute is an array that shares writable memory with another array."""
         numpy = sys.modules.get("numpy")
         if numpy is None or numpy.ndarray not in self._ordinary:
             return
         self._stored[numpy.ndarray] += 1
         if not is_sampled(self._stored[numpy.ndarray]):
             return
-        arrays = [name for name, value in attributes.items() if type(value) is numpy.ndarray]
-        for names in combinations(arrays, 2):
-            first, second = (attributes[name] for name in names)
-            if first is not second and (first.flags.writeable or second.flags.writeable):
-                with suppress(RuntimeError):  # NumPy gave up after `max_work`
-                    if numpy.shares_memory(first, second, max_work=1_000):
+        arrays = dict(_arrays_in(attributes))
+        for names in itertools.combinations(arrays, 2):
+            first, second = (arrays[name] for name in names)
+            have_array = numpy.ndarray in (type(first), type(second))  # tensors stay views
+            if first is not second and have_array and not attributes.keys().isdisjoint(names):
+                # NumPy may give up after `max_work`, or be unable to read a tensor.
+                with suppress(RuntimeError, TypeError):
+                    first, second = _as_array(first), _as_array(second)
+                    is_writable = first.flags.writeable or second.flags.writeable
+                    if is_writable and numpy.shares_memory(first, second, max_work=1_000):
                         self._warn(_VIEW_WARNING.format(*names))
 
     def _examine(self, cls: type) -> None:
@@ -148,6 +168,11 @@ class StateReducer:
                 "actor state contains a `weakref.finalize`, as in a TemporaryDirectory. It runs "
                 "when the actor leaves a host's memory: use an attribute marked with "
                 "@paxos_ray.transient"
+            )
+        if cls.__module__ == "itertools" and sys.version_info < (3, 14):
+            self._warn(
+                f"a stored `itertools.{cls.__name__}` may not load on Python 3.14, which cannot "
+                "pickle it. Keep a list and an index instead"
             )
         if is_ray_handle(cls):
             self._warn(f"actor state contains a Ray actor handle. {HANDLE_ADVICE}")
@@ -194,6 +219,23 @@ class StateReducer:
                     "pickled and loaded. Give the class a __reduce__, or store the collection in "
                     "an attribute instead of inheriting from it"
                 )
+
+
+def _arrays_in(attributes: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield the named arrays and tensors among attributes, and in their lists and dicts."""
+    for name, value in attributes.items():
+        parts = [(name, value)]
+        if type(value) in (list, tuple, dict):
+            items = value.items() if type(value) is dict else enumerate(value)
+            first_items = itertools.islice(items, _MAX_NESTED_ARRAYS)
+            parts = [(f"{name}[{key!r}]", item) for key, item in first_items if type(key) in ATOMS]
+        for path, part in parts:
+            if type(part) is sys.modules["numpy"].ndarray or is_instance(part, "torch", "Tensor"):
+                yield path, part
+
+
+def _as_array(value: Any) -> Any:
+    return value.detach().numpy() if is_instance(value, "torch", "Tensor") else value
 
 
 def _summary(collection: Any) -> tuple[object, ...]:

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from paxos_ray.client.client import Client
@@ -20,8 +21,9 @@ from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.state import limits
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
+from paxos_ray.durable.states.state_extras import stores_extras, without_extras
 from paxos_ray.durable.states.state_pickling import attributes_of
-from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, island_full
+from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, TooLarge, island_full
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 
 CACHE_SHARE: Final = 4
@@ -33,7 +35,7 @@ class Instance:
 
     Attributes:
         object: The instance of the user's class.
-        state: The object's pickle after the last turn.
+        state: The object's pickle after the last turn, including any extras that did not fit.
         version: The version of that pickle.
         is_stored: False for a new or migrated actor until its first successful turn.
         suffix: The bytes stored after the pickle. See `Writers`.
@@ -115,34 +117,65 @@ class StateWriter:
         For a query, `before` is the result of `before_query`. May raise `CannotSnapshot`,
         `QueryWrites`, `TooLarge` or `IslandFull`.
         """
-        with instance.collections:
-            state, changes = self._pack(instance, is_query=before is not None)
-            if before is not None:
-                if changes != before or not self._is_same(instance, state):
-                    raise QueryWrites(
-                        f"{self._class.name}.{turn.method} is marked as a query and changes the "
-                        "actor; that was undone"
-                    )
-                # Store a new state if there is space, because it could differ next time.
-                if instance.is_stored or self.cannot_store(turn):
-                    if not instance.is_stored:
-                        turn.instance = None
-                    self._settle(instance, state, changes)
-                    return Outcome(reply, is_query=True)
-                changes = instance.collections.changes()  # recompute as for a write
-            size = limits.bytes_in_place(changes) if changes else 0
-            if size <= limits.CHANGE_BYTES:
-                return self._write(turn, instance, context, reply, state, changes)
-            in_place = (each for each in changes if limits.bytes_in_place([each]))  # no appends
-            changed = [each.collection for each in in_place if instance.collections.keeps(each)]
-            is_conversion = not instance.is_stored or instance.collections.have_outdated_items
-            # Users cannot spread a conversion, or the changes of a run, over several turns.
-            is_indivisible = is_conversion or turn.kind is TurnKind.ACTIVATION
-            if not (is_indivisible and changed):
-                raise limits.too_many_changes(size)
+        try:
+            with instance.collections:
+                state, changes = self._pack(instance, is_query=before is not None)
+                if before is not None:
+                    if changes != before or not self._is_same(instance, state):
+                        self._discard_extras(turn, instance, before)
+                        state, changes = instance.state, before
+                    # Store a new state if there is space, because it could differ next time.
+                    if instance.is_stored or self.cannot_store(turn):
+                        if not instance.is_stored:
+                            turn.instance = None
+                        self._settle(instance, state, changes)
+                        return Outcome(reply, is_query=True)
+                    changes = instance.collections.changes()  # recompute as for a write
+                size = limits.bytes_in_place(changes) if changes else 0
+                if size <= limits.CHANGE_BYTES:
+                    return self._write(turn, instance, context, reply, state, changes)
+                in_place = (each for each in changes if limits.bytes_in_place([each]))  # no appends
+                changed = [each.collection for each in in_place if instance.collections.keeps(each)]
+                is_conversion = not instance.is_stored or instance.collections.have_outdated_items
+                # Users cannot spread a conversion, or the changes of a run, over several turns.
+                is_indivisible = is_conversion or turn.kind is TurnKind.ACTIVATION
+                if not (is_indivisible and changed):
+                    raise limits.too_many_changes(size)
+        except TooLarge:
+            if not (self._class.reducer.extras.were_stored and stores_extras.get()):
+                raise
+            return self._without_extras(
+                instance, partial(self.outcome, turn, instance, context, reply, before)
+            )
         for number in changed:  # a new collection can be sent ahead in drafts
             instance.collections.rewrite(number)
         return self.outcome(turn, instance, context, reply, before=None)
+
+    def _without_extras(self, instance: Instance, build: Callable[[], Outcome]) -> Outcome:
+        """Build an outcome that omits the extras. The object in memory keeps them."""
+        with instance.collections:
+            in_memory = self._class.pack(instance.object)
+        with without_extras():
+            outcome = build()
+        instance.state = in_memory  # so that the next turn does not seem to have added the extras
+        self._class.reducer.extras.warn_of_size()
+        return outcome
+
+    def _discard_extras(self, query: Turn, instance: Instance, before: list[ItemChanges]) -> None:
+        """Unload an actor whose query changed only extras, or else raise `QueryWrites`."""
+        method = f"{self._class.name}.{query.method}"
+        with without_extras():
+            state, changes = self._pack(instance, is_query=True)
+            if changes != before or not self._is_same(instance, state):
+                raise QueryWrites(
+                    f"{method} is marked as a query and changes the actor; that was undone"
+                )
+        query.instance = None
+        self._warn(
+            f"{method} is a query, so the actor is reloaded to discard its changes to gradients or "
+            "to the attributes of an optimizer or data frame. To compute gradients without "
+            "accumulating them, use torch.autograd.grad"
+        )
 
     def trial_outcome(self, instance: Instance) -> tuple[Outcome, list[Any]]:
         """Return the outcome for an actor that will not be stored, and the items that were used.
