@@ -194,10 +194,13 @@ class Actors(Messages, Generic[T]):
             print(tallies.create("ann", 2).add())  # 2
             ```
 
-        #### Retries
+        #### Retries and deletion
 
         A retry with the same `idempotency_key` returns the handle and runs nothing, even if the
         actor was deleted in between. A workflow step gets such a key automatically.
+
+        The arguments are not kept. After an actor is deleted, whether explicitly or for being idle,
+        create it again. Otherwise its next call uses the group's `args`, if `auto_create` is on.
 
         #### In methods and workflows
 

@@ -36,7 +36,6 @@ _KNOWN: Final[dict[type[Exception], tuple[int, str]]] = {
     paxos_ray.UnknownActor: (404, "There is no actor with this key."),
     paxos_ray.UnknownRun: (404, "There is no such run, or it has expired."),
     paxos_ray.UnknownMethod: (404, "The deployed class has no such method."),
-    paxos_ray.ActorExists: (409, "The actor already exists."),
     paxos_ray.WrongRunState: (409, "The run has ended, is paused, or will not reply."),
     paxos_ray.TurnCancelled: (409, "The call was cancelled and had no effect."),
     paxos_ray.ActorErased: (410, "The actor was erased after this request was first sent."),

@@ -24,6 +24,8 @@ from paxos_ray import (
     step,
     workflow,
 )
+from paxos_ray.machines.actors.calls import Store
+from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.testing import LocalIsland
 from tests.support.soon import SOON_S, until
 
@@ -78,6 +80,12 @@ def _create_and_fail_once(group: Actors[Tally]) -> None:
     group.create("retried", 7).wait.start()
     if context().attempt == 1:
         raise ConnectionError
+
+
+@paxos_ray.replicated
+class Registrar:
+    def register(self, group: Any) -> None:
+        group.create.send("ann", 2)
 
 
 @pytest.fixture
@@ -230,11 +238,6 @@ def test_a_method_sends_a_creation_with_its_commit(island, tallies):
 
 
 def test_a_replicated_method_sends_a_creation(island, tallies):
-    @paxos_ray.replicated
-    class Registrar:
-        def register(self, group: Any) -> None:
-            group.create.send("ann", 2)
-
     island.deploy("registrar", Registrar).register(tallies)
     island.advance(0)
     assert tallies["ann"].add() == 2
@@ -354,6 +357,25 @@ def test_check_runs_compares_pending_creations_with_the_new_constructor(tallies)
     assert paxos_ray.check_runs(tallies, Tally, auto_create=False).has_passed
     (call,) = paxos_ray.check_runs(tallies, NewTally, auto_create=False).calls
     assert "unit" in call.error
+
+
+def test_an_older_island_rejects_every_form(island, monkeypatch):
+    monkeypatch.setattr(Feature, "CREATED_ACTORS", LEVEL + 1)
+    tallies = island.actors("tallies", Tally, args=(1,))
+    for attempt in (
+        lambda: island.actors("others", Tally, auto_create=False),
+        lambda: tallies.create("bob", 2),
+        lambda: tallies.create.send("bob", 2),
+        lambda: asyncio.run(tallies.create_async("bob", 2)),
+        lambda: tallies["ann"].spawn("bob", 2),
+    ):
+        with pytest.raises(paxos_ray.UpgradeNeeded):
+            attempt()
+    with pytest.raises(AttributeError, match="no attribute 'create'"):
+        island.deploy("registrar", Registrar).register(tallies)
+    with pytest.raises(paxos_ray.UnknownMethod):  # the store responds as earlier releases do
+        tallies._write(Store.post, "sbob", "<create>", b"", 0, 0)
+    assert (list(tallies), tallies.waiting(), "others" in island.objects()) == ([], 0, False)
 
 
 def test_deploying_a_class_again_with_other_arguments_warns(island, caplog):

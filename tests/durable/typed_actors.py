@@ -39,6 +39,9 @@ async def with_a_class(island: Island) -> None:
     assert_type(await cart.call(Cart.check_out), float)
     assert_type(cart.add.send.remote("rope"), Response[None])
     assert_type(island.actors("carts"), Actors[Any])
+    assert_type(carts.create("bob", get_if_exists=True), ActorHandle[Cart])
+    assert_type(await carts.create_async("bob"), ActorHandle[Cart])
+    assert_type(carts.create.options(idempotency_key="k").remote(1), Response[ActorHandle[Cart]])
     typed(cart).add(1)  # type: ignore[arg-type]
     carts[1.5]  # type: ignore[index]
 

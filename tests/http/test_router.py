@@ -24,6 +24,13 @@ def events(response: Any) -> list[tuple[str, str, Any]]:
     return [(id, name, json.loads(data)) for id, name, data in fields]
 
 
+def test_an_actor_that_must_be_created_first_is_not_found(web: Any, paxos_island: Any) -> None:
+    orders = paxos_island.actors("orders", Order, auto_create=False)
+    assert problem(web.post("/a/add", json=ROPE), 404)["code"] == "UnknownActor"
+    orders.create("a")
+    web.post("/a/add", json=ROPE).raise_for_status()
+
+
 def test_calls_and_queries(web: Any, orders: Any) -> None:
     assert problem(web.get("/a/count"), 404)["code"] == "UnknownActor"
     assert list(orders) == []

@@ -34,6 +34,14 @@ def test_a_run_with_a_large_value_can_be_followed(orders):
     assert run.result(SOON_S) == value
 
 
+def test_actors_can_be_created(orders):
+    orders.create.send("sent")
+    assert orders.create("created", timeout_s=SOON_S).add() == 1
+    for key in ("sent", "created"):
+        with pytest.raises(paxos_ray.ActorExists):
+            asyncio.run(orders.create_async(key))
+
+
 def test_async_calls(orders):
     async def main():
         run = await orders["cid"].place.start_async(Item("rope"))

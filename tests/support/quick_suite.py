@@ -53,6 +53,7 @@ QUICK_SUITE = {
         "durable/deploy/test_new_code.py",
         "durable/source/test_versions.py",
         "durable/test_actors.py",
+        "durable/test_creation.py",
         "durable/test_cron.py",
         "durable/test_erasing.py",
         "durable/test_messages.py",
