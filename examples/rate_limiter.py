@@ -1,49 +1,112 @@
-"""Share one API quota among Ray tasks while the leader is killed.
+"""Share a model API's two quotas among Ray Data workers while the leader is killed.
 
+    pip install 'ray[data]'
     python examples/rate_limiter.py
 
-Four tasks call an API that allows 100 tokens in any two seconds. A rate limiter makes them wait for
-their turns, so they never send more than that, even during the failover.
+A local mock API limits both requests and tokens, and reports each request's tokens only in its
+response. The workers' estimates are twice too high, so they settle each grant to free the rest.
 """
 
+import json
 import os
 import signal
+import threading
 import time
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any, ClassVar
 
 import ray
+import ray.data
 
 import paxos_ray
+from paxos_ray import Rate
 
-RATE, PERIOD_S = 100, 2
-TASKS, CALLS_PER_TASK, TOKENS_PER_CALL = 4, 5, 25
+REQUESTS, TOKENS, PERIOD_S = 80, 5_000, 10
+TRAVEL_S = 1.5  # how much longer one request may take to reach the API than another
+PROMPTS = [" ".join(["word"] * (20 + number * 37 % 101)) for number in range(200)]
 
 
-@ray.remote(num_cpus=0)
-def translate(tokens: paxos_ray.RateLimiter) -> list[float]:
-    """Call the API a few times, and return the time of each call."""
-    times = []
-    for _ in range(CALLS_PER_TASK):
-        tokens.acquire(TOKENS_PER_CALL, timeout_s=120)
-        times.append(time.time())  # a real task would call the API here
-    return times
+class MockApi(BaseHTTPRequestHandler):
+    """Counts a token for each word, and rejects a request that exceeds either quota."""
+
+    served: ClassVar[list[tuple[float, int]]] = []  # each request's time and tokens
+    rejected: ClassVar[int] = 0
+
+    def do_POST(self) -> None:
+        """Respond with the request's usage, or with a time to retry."""
+        tokens = len(self.rfile.read(int(self.headers["Content-Length"])).split())
+        now = time.monotonic()
+        recent = [used for served_at, used in self.served if served_at > now - PERIOD_S]
+        if len(recent) < REQUESTS and sum(recent) + tokens <= TOKENS:
+            self.served.append((now, tokens))
+            self.send_response(200)
+        else:
+            MockApi.rejected += 1
+            self.send_response(429)
+            self.send_header("Retry-After", "1")
+        self.end_headers()
+        self.wfile.write(json.dumps({"total_tokens": tokens}).encode())
+
+    def log_message(self, *_: object) -> None:
+        """Log nothing."""
+
+
+class Complete:
+    """A Ray Data worker that sends each prompt to the API."""
+
+    def __init__(self, llm: paxos_ray.RateLimiter, port: int) -> None:
+        self.llm, self.port = llm, port
+
+    def __call__(self, row: dict[str, Any]) -> dict[str, Any]:
+        """Wait for the quotas, make the request, and report its true cost."""
+        estimate = 2 * len(row["item"].split())
+        while True:
+            grant = self.llm.acquire({"requests": 1, "tokens": estimate})
+            connection = HTTPConnection("127.0.0.1", self.port)
+            connection.request("POST", "/", row["item"])
+            with connection.getresponse() as response:
+                if response.status == 429:  # for example, because another team shares the API key
+                    self.llm.pause(float(response.headers["Retry-After"]))
+                    continue
+                tokens = json.load(response)["total_tokens"]
+            grant.settle({"tokens": tokens})
+            return {"tokens": tokens}
+
+
+def kill_leader(island: paxos_ray.Island) -> None:
+    """Kill the leader in the middle of the first burst of requests."""
+    pid = island.status().leader_pid
+    while len(MockApi.served) < 20:
+        time.sleep(0.01)
+    os.kill(pid, signal.SIGKILL)
+    print("killed the leader during the job")
 
 
 def main() -> None:
-    """Start the tasks, kill the leader while they wait, and find the busiest period."""
+    """Run the job, and compare its tokens with what the API would have allowed in that time."""
+    server = HTTPServer(("127.0.0.1", 0), MockApi)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
     ray.init(include_dashboard=False)
+    ray.data.DataContext.get_current().enable_progress_bars = False
     island = paxos_ray.launch("quota", citizens=3, progress=False)
-    tokens = island.rate_limiter("llm", RATE, period_s=PERIOD_S)
-    tasks = [translate.remote(tokens) for _ in range(TASKS)]
+    period_s = PERIOD_S + TRAVEL_S
+    quotas = {"requests": Rate(REQUESTS, period_s), "tokens": Rate(TOKENS, period_s)}
+    llm = island.rate_limiter("llm", quotas)
+    threading.Thread(target=kill_leader, args=(island,), daemon=True).start()
 
-    while not tokens.waiters():
-        time.sleep(0.05)
-    os.kill(island.status().leader_pid, signal.SIGKILL)
-    print("killed the leader while tasks were waiting")
+    prompts = ray.data.from_items(PROMPTS, override_num_blocks=20)
+    rows = prompts.map(
+        Complete,
+        fn_constructor_args=(llm, server.server_port),
+        compute=ray.data.ActorPoolStrategy(size=3),
+        num_cpus=0.25,
+    ).take_all()
 
-    times = [called for task_times in ray.get(tasks) for called in task_times]
-    busiest = max(sum(start <= called < start + PERIOD_S for called in times) for start in times)
-    print("calls:", len(times))
-    print(f"most tokens in any {PERIOD_S} s: {busiest * TOKENS_PER_CALL} of {RATE}")
+    periods = (MockApi.served[-1][0] - MockApi.served[0][0]) // PERIOD_S + 1
+    share = sum(row["tokens"] for row in rows) / (periods * TOKENS)
+    print(f"prompts: {len(rows)}, rejected: {MockApi.rejected}")
+    print(f"used {share:.0%} of the token quota in {periods:.0f} periods")
     island.shutdown()
 
 

@@ -116,6 +116,8 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.handles.objects import typed as typed
     from paxos_ray.handles.queue import Queue as Queue
     from paxos_ray.handles.queue import Taken as Taken
+    from paxos_ray.handles.rate_limiter import Rate as Rate
+    from paxos_ray.handles.rate_limiter import RateGrant as RateGrant
     from paxos_ray.handles.rate_limiter import RateLimiter as RateLimiter
     from paxos_ray.handles.sequence import Sequence as Sequence
     from paxos_ray.handles.set import Set as Set
@@ -305,7 +307,7 @@ _EXPORTS = {
     "handles.messages": ["DeadMessage", "Messages"],
     "handles.objects": ["Handle", "typed"],
     "handles.queue": ["Queue", "Taken"],
-    "handles.rate_limiter": ["RateLimiter"],
+    "handles.rate_limiter": ["Rate", "RateGrant", "RateLimiter"],
     "handles.sequence": ["Sequence"],
     "handles.set": ["Set"],
     "handles.shares": ["Share"],

@@ -82,6 +82,21 @@ def boot_id() -> str:
     return command_output("sysctl", "-n", "kern.bootsessionuuid").strip()
 
 
+def machine_ids() -> list[str]:
+    """Return IDs that only processes with this machine's clock share. A reboot changes the first.
+
+    The result omits IDs that are unavailable. A host name alone would not do on Linux, where a
+    container keeps its name when it moves. Container images rarely contain a `machine-id`.
+    """
+    ids = []
+    with suppress(OSError):
+        ids.append(boot_id())
+    with suppress(OSError, ValueError):
+        installation = Path("/etc/machine-id").read_text().strip() if LINUX else sys.platform
+        ids.append(installation and f"{installation} {os.uname().nodename}")
+    return [id for id in ids if id]
+
+
 def process_identity(pid: int) -> list[int | str]:
     """Return a process's ID and start time, which identify it uniquely on this machine.
 

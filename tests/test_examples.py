@@ -105,14 +105,6 @@ def test_rollouts() -> None:
     assert "learned from 60 of 60 rollouts, 0 left\neach counted exactly once: True\n" in out
 
 
-def test_rate_limiter() -> None:
-    out = run("rate_limiter.py")
-    assert "killed the leader while tasks were waiting\n" in out
-    assert "calls: 20\n" in out
-    busiest = re.search(r"most tokens in any 2 s: (\d+) of 100\n", out)
-    assert busiest is not None and int(busiest[1]) <= 100, out
-
-
 def test_work_queue() -> None:
     out = run("work_queue.py")
     assert "done: 40 right: True\n" in out

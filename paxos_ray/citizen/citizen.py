@@ -370,7 +370,8 @@ class Citizen:
         if self.scrubber is not None and not self.is_passive:
             self.scrubber.start_if_pending()
         replica = state.applied_log.replica
-        if not self._is_quiescent and replica.needs_clock() and self._wall_clock.correct(self._now):
+        needs_clock = not self._is_quiescent and replica.needs_clock()
+        if needs_clock and self._wall_clock.correct(self._now, replica.level):
             self._apply()
         writes = self._leads and not self._is_quiescent
         if writes and state.maintenance.is_due(replica, self._now):
@@ -401,7 +402,8 @@ class Citizen:
                 if replica.must_say_stored(self._disk is not None):
                     legislator.enqueue(self._now, republic, encode_stored(self._disk is not None))
                     self._apply()
-                if replica.needs_clock(payload) and self._wall_clock.correct(self._now):
+                needs_clock = replica.needs_clock(payload)
+                if needs_clock and self._wall_clock.correct(self._now, replica.level):
                     self._apply()
                 return legislator.enqueue(self._now, republic, payload)
             case messages.READ:

@@ -8,10 +8,13 @@ import time
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from hashlib import sha256
 
 from paxos_ray import real_time
 from paxos_ray.core import Legislator
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import SEED_BYTES, encode_clock
+from paxos_ray.system import machine_ids
 
 BEAT_MS = 100
 """How often a thread checks whether the citizen can receive calls."""
@@ -21,6 +24,8 @@ BUSY_AFTER_MS = 300
 
 MAX_DRIFT_MS = 50
 """The wall clock in the log is corrected when it differs from the leader's by more than this."""
+
+_ID_BYTES = 8
 
 
 class TimeoutClock:
@@ -128,8 +133,11 @@ class WallClock:
         self._republic = republic
         self._government = 0  # the government in which the last entry was queued
         self._offset_ms = 0
+        machine = (sha256(os.fsencode(id)).digest()[:_ID_BYTES] for id in machine_ids())
+        self._source = os.urandom(_ID_BYTES), *machine
+        self._source_is_logged = False
 
-    def correct(self, now: int) -> bool:
+    def correct(self, now: int, level: int) -> bool:
         """Queue a clock correction if needed and return whether one was queued.
 
         `now` is the time of the current Legislator call. The caller must hold the citizen's lock.
@@ -141,9 +149,12 @@ class WallClock:
         offset_ms = time.time_ns() // 1_000_000 - log_time
         drift_ms = abs(offset_ms - self._offset_ms)
         if government.number == self._government and drift_ms <= MAX_DRIFT_MS:
-            return False
-        body = encode_clock(offset_ms, os.urandom(SEED_BYTES))
+            if self._source_is_logged or level < Feature.RECORDED_RESTARTS:
+                return False
+        source = self._source if level >= Feature.RECORDED_RESTARTS else ()
+        body = encode_clock(offset_ms, os.urandom(SEED_BYTES), source)
         if self._legislator.enqueue(now, self._republic, body).ticket is None:
             return False
         self._government, self._offset_ms = government.number, offset_ms
+        self._source_is_logged = bool(source)
         return True

@@ -89,10 +89,11 @@ class Limit:
 
     #### Downtime and clock changes
 
-    A period keeps elapsing while the island is down, except for the first minute, so node clocks
-    may differ by up to a minute. A clock that jumps further ahead looks like downtime and ends the
-    current period that much earlier. Setting a clock back has no effect, and neither does undoing
-    that change within a day. A restored island knows only the starts recorded in its backup.
+    A period keeps elapsing while the island is down. Unless the leader restarts on the same
+    machine, the first minute does not count, so node clocks may differ by up to a minute. A clock
+    that jumps further ahead looks like downtime and ends the current period that much earlier.
+    Setting a clock back has no effect, and neither does undoing that change within a day. A
+    restored island knows only the starts recorded in its backup.
 
     #### Changing a limit
 

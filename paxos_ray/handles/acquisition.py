@@ -451,6 +451,8 @@ def _cancel(
         return SESSION_ENDED
     if cancel_result == "cancelled":
         return WAITING
+    if isinstance(cancel_result, tuple):  # this confirmation returns the grant's value
+        return RequestStatus("held", cancel_result)
     if cancel_result != spec.granted_word:
         return spec.status_when_gone(cancel_result)
     return known if known.state == "held" else (yield from spec.query_status(answer))

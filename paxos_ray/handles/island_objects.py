@@ -434,25 +434,30 @@ class IslandObjects:
         return semaphore
 
     def rate_limiter(
-        self, name: str, rate: int | None = None, *, period_s: Duration | None = None
+        self,
+        name: str,
+        rate: int | Mapping[str, tuple[int, Duration]] | None = None,
+        *,
+        period_s: Duration | None = None,
     ) -> handles.RateLimiter:
         """Return a handle to a replicated rate limiter.
 
         Args:
             name: The limiter's name.
-            rate: The total amount to grant in any window of `period_s`. If given, this call blocks
-                until the island has set it. In a coroutine, use
-                `await limiter.configure.submit(rate, period_s)` instead.
+            rate: The total amount to grant in any window of `period_s`, or a dict with a `Rate` for
+                each quota. If given, this call blocks until the island has set it. In a coroutine,
+                use `await limiter.configure.submit(rate, period_s)` instead.
             period_s: The window for `rate`, in seconds, from 1 ms to 366 days.
 
         Raises:
             ConfiguredOtherwise: The limiter is already configured with a different rate or period.
-            InvalidArguments: `rate` or `period_s` is invalid, or only one of them is given.
+            InvalidArguments: `rate` or `period_s` is invalid or missing.
             WrongKind: `rate` is given, and the name belongs to another kind of object.
-            UpgradeNeeded: `rate` is given, and some citizens run a release before 0.17.
+            UpgradeNeeded: `rate` is given, and some citizens run a release before 0.17, or before
+                0.18 for a dict.
         """
         limiter = handles.RateLimiter(self._client, name)
-        if rate is not None and period_s is not None:
+        if rate is not None and (period_s is not None or isinstance(rate, Mapping | tuple)):
             limiter.configure.remote(rate, period_s).result(_CONFIGURE_TIMEOUT_S)
         elif rate is not None or period_s is not None:
             raise InvalidArguments(

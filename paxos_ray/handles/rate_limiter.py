@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import timedelta
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
@@ -20,28 +21,90 @@ from paxos_ray.handles.acquisition import (
 )
 from paxos_ray.handles.standard import ChangeMethod, P, QueryMethod, R, StandardCall
 from paxos_ray.handles.steps import NotSent, Steps, answer_to, ask, has_time, send, wait, wait_async
-from paxos_ray.machines.errors import NotHeld
+from paxos_ray.machines.errors import InvalidArguments, NotHeld
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.rate_arguments import (
+    PAUSE,
+    PERIOD,
+    Amount,
+    EarlierForms,
+    Key,
+    as_given,
+)
 from paxos_ray.machines.standard.rate_limiter import RateLimiter as Machine
-from paxos_ray.machines.values.checks import Duration
-from paxos_ray.wire.errors import IslandError, OutcomeUnknown, TimedOut
+from paxos_ray.machines.standard.rate_receipts import Receipt
+from paxos_ray.machines.values.argument_kinds import ArgumentKind
+from paxos_ray.machines.values.checks import Duration, native
+from paxos_ray.wire.errors import IslandError, OutcomeUnknown, TimedOut, UpgradeNeeded
+
+
+class Rate(NamedTuple):
+    """One of a rate limiter's quotas, such as `Rate(90_000, 60)`.
+
+    Attributes:
+        rate: The total amount to grant for each key in any window of `period_s`.
+        period_s: The length of the window, in seconds, from 1 ms to 366 days.
+    """
+
+    rate: int
+    period_s: Duration
 
 
 class _TakesPeriod(ChangeMethod[P, R]):
-    """A method whose `period_s` may be a `timedelta`, which the machine receives as seconds."""
+    """A method that accepts more at `Feature.SEVERAL_QUOTAS`, or that takes durations.
+
+    The machine receives durations as seconds. Pickled methods refer to this class by name.
+    """
 
     def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        args = self.in_order(args, kwargs)
-        if args and isinstance(period := args[-1], timedelta):
-            args = *args[:-1], period.total_seconds()
-        return super().arguments(client, args, {})
+        plain = [
+            dict(arg) if isinstance(arg, Mapping) else arg for arg in self.in_order(args, kwargs)
+        ]
+        if plain and self.name == "pause":
+            plain[0] = self._seconds("duration_s", plain[0], PAUSE)
+        elif plain and self.name in ("configure", "resize"):
+            plain = self._with_periods(plain)
+        return super().arguments(client, tuple(plain), {})
+
+    def level_for(self, arguments: tuple[Any, ...]) -> int:
+        with suppress(InvalidArguments, KeyError):
+            EarlierForms.changes[self.name].check(arguments)
+            return Feature.RATE_LIMITERS
+        return Feature.SEVERAL_QUOTAS
+
+    def _with_periods(self, arguments: list[Any]) -> list[Any]:
+        """Convert the arguments of `configure` or `resize`."""
+        match arguments:
+            case [(rate, period)] | [(rate, period), None]:
+                return [rate, self._seconds("period_s", period, PERIOD)]
+            case [dict(quotas), *rest]:
+                for name, quota in quotas.items():
+                    if isinstance(quota, tuple | list) and len(quota) == 2:
+                        subject = f"the period of {name!r}"
+                        quotas[name] = quota[0], self._seconds(subject, quota[1], PERIOD)
+                return [quotas, *rest]
+            case [rate, period] if period is not None:
+                return [rate, self._seconds("period_s", period, PERIOD)]
+            case [rate] | [rate, None] if type(native(rate)) is int:
+                raise InvalidArguments(f"{self.name}: a rate needs period_s, or use a dict of them")
+        return arguments
+
+    def _seconds(self, subject: str, duration: Any, kind: ArgumentKind) -> Any:
+        value = duration.total_seconds() if isinstance(duration, timedelta) else native(duration)
+        if type(value) in (int, float, str) and not kind.fits(value):
+            raise InvalidArguments(
+                f"{self.name}: {subject} must be {kind.description}, not {value!r:.40}"
+            )
+        return value
 
 
 class _AwaitsOffer(ChangeMethod[P, R]):
     """A form of `acquire`, whose errors name the method that the user called."""
 
     def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        claim_ms, *rest = self.in_order(args, kwargs)
-        accepted, _ = Machine.changes["acquire"].accept(tuple(rest))
+        claim_ms, amount, key = args
+        plain = dict(amount) if isinstance(amount, Mapping) else amount
+        accepted, _ = Machine.changes["acquire"].accept((plain, key))
         return claim_ms, *accepted
 
 
@@ -78,21 +141,27 @@ class RateLimiter(GrantingHandle):
 
     configure = _TakesPeriod(Machine.configure)
     resize = _TakesPeriod(Machine.resize)
+    pause = _TakesPeriod(Machine.pause)
     cancel = ChangeMethod(Machine.cancel)
 
     limit = QueryMethod(Machine.limit)
     available = QueryMethod(Machine.available)
     usage = QueryMethod(Machine.usage)
     waiters = QueryMethod(Machine.waiters)
+    pauses = QueryMethod(Machine.pauses)
     state = QueryMethod(Machine.state)
 
-    _ask = ChangeMethod(Machine.acquire)
+    _ask = _TakesPeriod(Machine.acquire)
     _await_offer = _AwaitsOffer(Machine.await_offer)
     _claim = ChangeMethod(Machine.claim)
-    _estimate = ChangeMethod(Machine.estimate)
+    _estimate = _TakesPeriod(Machine.estimate)
+    _collect = ChangeMethod(Machine.collect)
     _report = ChangeMethod(Machine.report)
+    _settle = _TakesPeriod(Machine.settle)
 
-    def acquire(self, amount: int = 1, *, key: str = "", timeout_s: Duration | None = None) -> None:
+    def acquire(
+        self, amount: Amount = 1, *, key: Key = "", timeout_s: Duration | None = None
+    ) -> RateGrant:
         """Wait until `amount` fits in the quota, and use it.
 
         Each key's requests are granted in order, so small requests never overtake a large one. A
@@ -100,10 +169,14 @@ class RateLimiter(GrantingHandle):
         key, because a task or step that runs again also repeats the work that the quota limits.
 
         Args:
-            amount: How much of the quota to use. Defaults to 1.
-            key: Selects a separate quota with the full rate, such as one for each user. By default,
-                uses the quota that all requests without a key share.
+            amount: How much of the quota to use. Defaults to 1. For named quotas, pass a dict of
+                amounts, which are granted together. A request for nothing never waits.
+            key: A string, integer or UUID that selects separate quotas with the full rates, such as
+                for each user. By default, uses the quotas that all requests without a key share.
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
+
+        Returns:
+            The grant, which you can settle once you know the true amount, or ignore.
 
         Raises:
             TimedOut: The amount was not granted in time. If the island responded, `retry_after_s`
@@ -111,30 +184,111 @@ class RateLimiter(GrantingHandle):
             NoQuorum: The island has no majority.
             InvalidArguments: An argument is invalid, `amount` exceeds the rate, or the limiter has
                 no rate because it was never configured or was retired.
+            IslandFull: The island is full, the key is new, and the limiter has over 1,000 others.
         """
-        wait(self._acquire(amount, key), timeout_s)
+        return wait(self._acquire(amount, key), timeout_s)
 
     async def acquire_async(
-        self, amount: int = 1, *, key: str = "", timeout_s: Duration | None = None
-    ) -> None:
+        self, amount: Amount = 1, *, key: Key = "", timeout_s: Duration | None = None
+    ) -> RateGrant:
         """Async version of `acquire`.
 
         Args:
-            amount: How much of the quota to use. Defaults to 1.
-            key: Selects a separate quota with the full rate, such as one for each user. By default,
-                uses the quota that all requests without a key share.
+            amount: How much of the quota to use. Defaults to 1. For named quotas, pass a dict of
+                amounts, which are granted together. A request for nothing never waits.
+            key: A string, integer or UUID that selects separate quotas with the full rates, such as
+                for each user. By default, uses the quotas that all requests without a key share.
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
         """
-        await wait_async(self._acquire(amount, key), timeout_s)
+        return await wait_async(self._acquire(amount, key), timeout_s)
 
-    def _acquire(self, amount: int, key: str) -> Steps[None]:
+    def _acquire(self, amount: Amount, key: Key) -> Steps[RateGrant]:
         while True:
             try:
-                yield from obtain(_QuotaSpec(self, amount, key))
+                _, receipt = yield from obtain(_QuotaSpec(self, amount, key))
             except NotHeld:
                 continue  # the limiter was resized or retired, and a new request will say which
             except NotSent:
                 # A new process checks the feature level, which gives up during a slow failover.
+                if not (yield from has_time()):
+                    raise
+            else:
+                return RateGrant(self, receipt or None)  # `state` returns 0 instead
+
+
+class RateGrant:
+    """What `RateLimiter.acquire` granted. It counts in full unless you settle it.
+
+    You can pickle a grant, return it from a step, and settle it in any process.
+
+    Example:
+        ```python
+        tokens = island.rate_limiter("llm", 90_000, period_s=60)
+        grant = tokens.acquire(2_000)
+        grant.settle(1_200)
+        print(tokens.available())  # 88800
+        ```
+    """
+
+    __slots__ = ("_limiter", "_receipt")
+
+    def __init__(self, limiter: RateLimiter, receipt: tuple[Any, ...] | None) -> None:
+        self._limiter = limiter
+        self._receipt = receipt
+
+    def __repr__(self) -> str:
+        amounts = self._receipt and as_given(dict(Receipt._make(self._receipt).amounts))
+        return f"RateGrant({f'{amounts!r} ' if amounts else ''}from {self._limiter!r})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if self._receipt is None:  # the previous release, whose `acquire` returns None, may load it
+            return type(None), ()
+        return RateGrant, (self._limiter, self._receipt)
+
+    def settle(self, used: Amount, *, timeout_s: Duration | None = None) -> None:
+        """Report the true amount, and refund or charge the difference.
+
+        Only a grant's first settlement counts, so it is safe to repeat this call. A refund frees
+        the amount immediately, but does nothing once the grant's period is over. An extra charge
+        succeeds even if it exceeds the rate, and counts for one period from now.
+
+        Args:
+            used: The amount that was really used. For named quotas, pass a dict. The quotas that it
+                omits stay as they were granted. 0 refunds all of them.
+            timeout_s: Maximum time to wait for the island, in seconds. By default, waits forever.
+
+        Raises:
+            InvalidArguments: `used` is invalid or names an unknown quota.
+            UpgradeNeeded: The grant was made while some citizens ran a release before 0.18.
+
+        #### Very late settlements
+
+        A grant refunds nothing after its island was restored or its limiter was retired. The
+        limiter remembers the settlements of at least its last million requests. An older grant
+        refunds nothing, and each of its settlements charges the excess.
+        """
+        wait(self._settle(used), timeout_s)
+
+    async def settle_async(self, used: Amount, *, timeout_s: Duration | None = None) -> None:
+        """Async version of `settle`.
+
+        Args:
+            used: The amount that was really used. For named quotas, pass a dict.
+            timeout_s: Maximum time to wait for the island, in seconds. By default, waits forever.
+        """
+        await wait_async(self._settle(used), timeout_s)
+
+    def _settle(self, used: Amount) -> Steps[None]:
+        if self._receipt is None:
+            raise UpgradeNeeded(
+                f"{self!r} cannot be settled, because some citizens ran an older paxos_ray when it "
+                "was made: install this release on every node, then renew the island. If the "
+                "island keeps its feature level, run `paxos-ray raise-level`"
+            )
+        while True:
+            try:
+                yield from ask(self._limiter._settle, self._receipt, used)  # noqa: SLF001
+            except (NotSent, OutcomeUnknown):
                 if not (yield from has_time()):
                     raise
             else:
@@ -146,11 +300,11 @@ class _QuotaSpec(RequestSpec[None]):
 
     has_offers = True
 
-    def __init__(self, limiter: RateLimiter, amount: int, key: str) -> None:
+    def __init__(self, limiter: RateLimiter, amount: Amount, key: Key) -> None:
         request = limiter._ask  # noqa: SLF001 - these calls are private only to users
         super().__init__(limiter, request, lambda wait: (amount, key, wait), None)
         self._await_offer = limiter._await_offer  # noqa: SLF001
-        self._claim = limiter._claim  # noqa: SLF001
+        self._limiter = limiter
         self._estimate = limiter._estimate  # noqa: SLF001
         self._report = limiter._report  # noqa: SLF001
         self._amount = amount
@@ -162,6 +316,14 @@ class _QuotaSpec(RequestSpec[None]):
     def undo(self) -> StandardCall[Any, Any]:
         cancel: StandardCall[Any, Any] = self.handle.cancel
         return cancel
+
+    @property
+    def _has_receipts(self) -> bool:
+        return self.handle.client.level >= Feature.SEVERAL_QUOTAS
+
+    @property
+    def _claim(self) -> StandardCall[Any, Any]:
+        return self._limiter._collect if self._has_receipts else self._limiter._claim  # noqa: SLF001
 
     def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any]]:
         self._sent_at, self._claim_s = real_time.monotonic(), inf
@@ -181,12 +343,17 @@ class _QuotaSpec(RequestSpec[None]):
         ticket = answer[1]
         # The period also begins when the session ends or the claim lapses, so a grant must not be
         # used after that.
-        while self._may_have_expired():
+        while self._may_have_expired() or (
+            self._has_receipts and type(status.payload) is not tuple
+        ):
             self._sent_at = real_time.monotonic()
             try:
-                if (yield from ask(self._claim, ticket)) != self.granted_word:
-                    return None
+                result = yield from ask(self._claim, ticket)
             except OutcomeUnknown:
+                return None
+            if isinstance(result, tuple):
+                status = status._replace(payload=result)
+            elif result != self.granted_word:
                 return None
         report = yield from send(self._report, ticket)
         # Waiting for the response would make the grant late again, unless time stands still. A test

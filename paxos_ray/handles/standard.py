@@ -129,6 +129,8 @@ class MachineMethod(Generic[P, R]):
 
     reads: ClassVar[bool]
     """Whether the method is a query."""
+    level_for: ClassVar[Callable[[Any, tuple[Any, ...]], int] | None] = None
+    """Returns the feature level that a call needs, if that depends on its arguments."""
 
     def __init__(self, function: Callable[..., R]) -> None:
         self.name = function.__name__
@@ -289,7 +291,8 @@ class StandardCall(Method[R], Generic[P, R]):
             raise InvalidArguments(
                 f"{error}; {place} is an ObjectRef: {references.advice}"
             ) from None
-        return (self._object, self._method, arguments), method.since
+        level = method.since if method.level_for is None else method.level_for(arguments)
+        return (self._object, self._method, arguments), level
 
 
 class _TypedCall(StandardCall[P, R]):

@@ -359,6 +359,13 @@ class Feature:
     """A queue or a rate limiter passes over a waiter that does not claim its offer in time."""
     CREATED_ACTORS: Final = 22
     """A durable actor can be created with its own constructor arguments."""
+    SEVERAL_QUOTAS: Final = 22
+    """A rate limiter can have several quotas, settlements, pauses, and keys that are not strings.
+
+    A full island limits the number of its keys.
+    """
+    RECORDED_RESTARTS: Final = 22
+    """The log records where its wall clock was read, so rate limits can recognize a restart."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

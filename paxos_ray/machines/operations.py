@@ -178,6 +178,17 @@ class SetClock(NamedTuple):
     seed: bytes
 
 
+class SetClockFrom(NamedTuple):
+    """Set the wall clock, and record where it was read. Requires `Feature.RECORDED_RESTARTS`.
+
+    `source` identifies the process, and then its machine in one or more ways.
+    """
+
+    offset_ms: int
+    seed: bytes
+    source: tuple[bytes, ...]
+
+
 class SetFull(NamedTuple):
     """Record whether the leader found that the state has reached the quota `limit`.
 
@@ -210,9 +221,9 @@ def encode_full(limit: int, is_full: bool) -> bytes:
     return dumps(("full", limit, is_full))
 
 
-def encode_clock(offset_ms: int, seed: bytes) -> bytes:
-    """Encode a `SetClock` body, which sets the wall clock."""
-    return dumps(("clock", offset_ms, seed))
+def encode_clock(offset_ms: int, seed: bytes, source: tuple[bytes, ...] = ()) -> bytes:
+    """Encode a `SetClock` body, or a `SetClockFrom` if there is a `source`."""
+    return dumps(("clock", offset_ms, seed, *source))
 
 
 def may_deploy(body: object) -> bool:
@@ -287,7 +298,7 @@ def encode_batch_tail(operations: list[Operation]) -> bytes:
 _SIMPLE_TYPES: frozenset[type] = frozenset({int, str, bytes, bool, type(None)})
 
 
-Body = Open | Batch | Pass | Close | Raise | Runs | SetClock | SetFull | SetStored
+Body = Open | Batch | Pass | Close | Raise | Runs | SetClock | SetClockFrom | SetFull | SetStored
 
 
 def decode(body: object, level: int = LEVEL) -> Body:
@@ -317,6 +328,10 @@ def decode(body: object, level: int = LEVEL) -> Body:
             return Runs(python)
         case ("clock", int(offset_ms), bytes(seed)) if level >= Feature.WALL_CLOCK:
             return SetClock(offset_ms, seed)
+        case ("clock", int(offset_ms), bytes(seed), *source) if (
+            level >= Feature.RECORDED_RESTARTS and all(type(id) is bytes for id in source)
+        ):
+            return SetClockFrom(offset_ms, seed, tuple(source))
         case ("full", int(limit), bool(is_full)) if level >= Feature.QUOTA:
             return SetFull(limit, is_full)
         case ("stored", bool(is_stored)) if level >= Feature.STORED_KEYS:

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from paxos_ray import context, query, workflow
+from paxos_ray import Limit, TimedOut, context, query, workflow
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -102,3 +102,31 @@ def test_a_join_is_remembered_after_a_restart(embed):
     run.result(SOON_S)
     island.shutdown()
     assert join(embed(), "second").id == "first"
+
+
+def test_a_short_downtime_counts_in_full(embed, set_clock):
+    for seconds in (0, 20, 40):
+        set_clock(NOON + timedelta(seconds=seconds))
+        island = embed()
+        island.rate_limiter("llm", 3, period_s=10).acquire(3, timeout_s=0)
+        island.shutdown()
+
+
+def test_a_short_downtime_counts_in_full_for_a_limit(embed, set_clock):
+    for seconds in (0, 59):
+        set_clock(NOON + timedelta(seconds=seconds))
+        island = embed()
+        reports = island.actors("reports", Reports, max_runs=Limit(rate=1, period_s=45))
+        assert reports.status().limits["max_runs"].in_period == 0
+        reports["sales"].sync.start().cancel()
+        until(lambda reports=reports: reports.status().limits["max_runs"].in_period == 1)
+        island.shutdown()
+
+
+def test_a_short_jump_of_a_running_clock_does_not_count(embed, set_clock):
+    set_clock(NOON)
+    tokens = embed().rate_limiter("llm", 3, period_s=45)
+    tokens.acquire(3)
+    set_clock(NOON + timedelta(seconds=59))
+    with pytest.raises(TimedOut):
+        tokens.acquire(timeout_s=0)

@@ -9,13 +9,14 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 import paxos_ray
-from paxos_ray import ConfiguredOtherwise, InvalidArguments, RateLimiter, TimedOut, testing
+from paxos_ray import ConfiguredOtherwise, InvalidArguments, Rate, RateLimiter, TimedOut, testing
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.core.position import Position
@@ -88,8 +89,17 @@ def test_the_rate_is_configured_like_a_semaphores_permits(island: Any, tokens: A
 def test_bad_input_changes_nothing(island: Any, tokens: Any) -> None:
     for call, message in (
         (lambda: tokens.acquire(11), "11 exceeds the rate of 10 per 60 s"),
-        (lambda: tokens.acquire(0.5), "amount must be a positive integer"),
-        (lambda: tokens.acquire(key=7), "key must be text"),
+        (lambda: tokens.acquire(0.5), "amount must be an integer of at least 0"),
+        (lambda: tokens.acquire(key=7.0), "key must be a string, an integer"),
+        (lambda: tokens.acquire({"tokens": 1}), "has no quota 'tokens': pass an amount such as 1"),
+        (lambda: tokens.pause("30"), "from 0 to 366 days, not '30'"),
+        (lambda: tokens.resize(5), "a rate needs period_s"),
+        (lambda: tokens.resize(5, 0.0001), "from 1 ms to 366 days, not 0.0001"),
+        (lambda: tokens.resize(5, timedelta(days=400)), "to 366 days, not 34560000"),
+        (lambda: island.rate_limiter("new", {"a": Rate(1, 0.0)}), "period of 'a' must be .* 0.0"),
+        (lambda: island.rate_limiter("new", {"a": 5}), r"like .*Rate\(900, 60\)"),
+        (lambda: island.rate_limiter("new", {"a": Rate(5, 1)}, period_s=1), "without period_s"),
+        (lambda: island.rate_limiter("new").pause(1), "has no rate"),
         (lambda: island.rate_limiter("new").acquire(), "has no rate"),
         (lambda: island.rate_limiter("new", 5), "rate and period_s go together"),
         (lambda: island.rate_limiter("new", period_s=1), "rate and period_s go together"),
@@ -182,9 +192,9 @@ def test_a_grant_that_arrives_after_its_session_ended_is_not_used() -> None:
             return super().write(operation, *arguments)
 
     island: Any = Slow(
-        ("await_offer", (True, 1, None)),
-        ("claim", "gone"),
-        ("await_offer", (True, 2, None)),
+        ("await_offer", (True, 1, ())),
+        ("collect", "gone"),
+        ("await_offer", (True, 2, ())),
         ("report", None),  # never answered
     )
     RateLimiter(island, "x").acquire()
@@ -230,3 +240,69 @@ def test_methods_and_steps_share_the_quota(island: Any, tokens: Any, caplog: Any
     run.result(SOON_S)
     assert tokens.available() == 4
     assert not caplog.records, "a step holds nothing when it returns"
+
+
+def test_several_quotas_are_granted_together_and_settled(island: Any, threads: Any) -> None:
+    quotas = {"requests": Rate(2, timedelta(seconds=1)), "tokens": Rate(100, period_s=60)}
+    llm = island.rate_limiter("llm", MappingProxyType(quotas))
+    assert llm.limit() == {"requests": Rate(2, 1), "tokens": Rate(100, 60)}
+    with pytest.raises(ConfiguredOtherwise, match="2 requests per 1 s and 100 tokens per 60 s"):
+        island.rate_limiter("llm", Rate(100, 60))
+    with pytest.raises(InvalidArguments, match=r"such as \{'requests': 1, 'tokens': 1\}"):
+        llm.acquire()
+
+    first = llm.acquire(MappingProxyType({"requests": 1, "tokens": 80}))
+    wait = threads.submit(llm.acquire, {"requests": 1, "tokens": 60}, timeout_s=SOON_S)
+    until(llm.waiters)
+    with pytest.raises(InvalidArguments, match="has no quota 'token'"):
+        first.settle({"token": 30})
+    first.settle({"tokens": 30})
+    asyncio.run(wait.result(SOON_S).settle_async({"tokens": 10}))
+    assert llm.available() == {"requests": 0, "tokens": 60}
+
+
+def test_a_grant_that_waited_for_a_period_is_refunded(
+    island: Any, tokens: Any, threads: Any
+) -> None:
+    tokens.acquire(10)
+    wait = threads.submit(tokens.acquire, 8, timeout_s=SOON_S)
+    until(tokens.waiters)
+    island.advance(PERIOD_MS)
+    grant = wait.result(SOON_S)
+    assert repr(grant) == f"RateGrant(8 from {tokens!r})"
+    for copy in (pickle.loads(pickle.dumps(grant)), grant):
+        copy.settle(3)
+        assert tokens.available() == 7
+
+
+def test_a_pause_delays_everything_but_a_request_for_nothing(island: Any, tokens: Any) -> None:
+    tokens.pause(timedelta(seconds=30))
+    tokens.acquire(0, timeout_s=0)
+    for timeout_s in (0, 0.05):
+        with pytest.raises(TimedOut, match=r"retry in 30\.001 s"):
+            tokens.acquire(key=UUID(int=7), timeout_s=timeout_s)
+    island.advance(30_001)
+    tokens.pause(30, key=7)
+    tokens.acquire(4, key="7", timeout_s=0)
+    assert [tokens.available(key) for key in (7, "7", UUID(int=7))] == [0, 6, 10]
+    assert [key for key, _ in tokens.pauses()] == [7]
+
+
+class Chat:
+    @staticmethod
+    def complete(tokens: RateLimiter, earlier: paxos_ray.RateGrant) -> None:
+        earlier.settle(2)
+        tokens.acquire(3).settle(1)
+        if tokens.available() > 5:
+            raise ConnectionError
+
+    @paxos_ray.workflow
+    async def reply(self, tokens: RateLimiter) -> None:
+        grant = await paxos_ray.step(tokens.acquire, 1)
+        await paxos_ray.step.options(attempts=5, pause_s=0)(Chat.complete, tokens, grant)
+        await paxos_ray.step(grant.settle, 9)
+
+
+def test_each_attempt_of_a_step_settles_its_own_grant(island: Any, tokens: Any) -> None:
+    island.actors("chats", Chat)[1].reply.start(tokens).result(SOON_S)
+    assert tokens.available() == 10 - 2 - 3 * 1

@@ -30,12 +30,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 574, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 424, "client.client coordinator durable.host handles"),
+    "launching program": Process("island.launch", 578, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 428, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 212, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        614,
+        618,
         "citizen coordinator durable.host.host island storage",
     ),
 }

@@ -67,14 +67,7 @@ def required_cells():
     ]
 
 
-KNOWN_FAULTS = {
-    "a limiter counts the first minute of a downtime as clock skew": lambda cell: (
-        cell.scenario is refill
-    ),
-    "a limiter accepts new keys on a full island, however many it has": lambda cell: (
-        cell.usage.bind is LimiterNewKey
-    ),
-}
+KNOWN_FAULTS = {}
 """The faults, each with the condition for the cells that it breaks."""
 
 

@@ -36,8 +36,8 @@ BUGS = {
     "resize_cancels_a_waiter_that_fits": Bug(
         RateLimiter,
         "resize",
-        ".amount > rate",
-        ".amount >= rate",
+        "amount > rates",
+        "amount >= rates",
         "machines/standard/test_rate_limiter.py::test_resizing_keeps_a_waiter_that_exactly_fits",
     ),
     "failed_release_silences_on_lost": Bug(

@@ -144,6 +144,26 @@ def offers(shop: Shop) -> None:
     )
 
 
+def quotas(shop: Shop) -> None:
+    """Have a limiter with named quotas, a pause, and a grant that is settled with its receipt."""
+
+    def call(method: str, *arguments: object) -> Any:
+        return value_of(*shop.send(("llm", f"rate_limiter.{method}", arguments)))
+
+    shop.log.append(encode_clock(WALL_MS, bytes(16), (b"process", b"boot", b"machine")))
+    call("configure", {"requests": (2, 1), "tokens": (100, 60)})
+    _, _, receipt = call("acquire", {"requests": 1, "tokens": 80}, 7)
+    assert receipt == (
+        1,
+        "\uffff\0i10000000000000007",
+        (("requests", 1), ("tokens", 80)),
+        *receipt[3:],
+    )
+    call("settle", receipt, {"tokens": 30})
+    call("pause", 30, 7)
+    call("acquire", {"tokens": 5}, 7)
+
+
 def timers(shop: Shop) -> None:
     """Deploy an object with timers."""
     shop.deploy(_without_path(Diary), name="diary")
@@ -627,6 +647,7 @@ def main() -> None:
         replies,
         kept_leases,
         offers,
+        quotas,
     ):
         shop = Shop(ScriptedLog())
         shop.log.append(encode_raise(LEVEL, ()))

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
+from paxos_ray import UnknownMethod
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.sheets import (
     MAX_PARAMETER_LENGTH,
@@ -48,8 +49,16 @@ def _actors_summary(summary: dict[str, Any]) -> str:
     return f"{count(summary['actors'], 'actor')} of {texts.plain(summary['class'])}{dead}"
 
 
-def _rate(limit: tuple[int, float] | None) -> str:
+def _rate(limit: tuple[int, float] | dict[str, tuple[int, float]] | None) -> str:
+    if isinstance(limit, dict):
+        return ", ".join(f"{texts.plain(name)}: {_rate(quota)}" for name, quota in limit.items())
     return "no rate" if limit is None else f"{_number(limit[0])} per {limit[1]:,.12g} s"
+
+
+def _amount(amount: int | dict[str, int]) -> str:
+    if isinstance(amount, dict):
+        return ", ".join(f"{texts.plain(name)}: {_number(each)}" for name, each in amount.items())
+    return _number(amount)
 
 
 _SUMMARIES: dict[str, tuple[str, Callable[[Any], str]]] = {
@@ -272,18 +281,31 @@ def _semaphore(request: Request) -> Sheet:
 def _rate_limiter(request: Request) -> Sheet:
     most = PAGE_ROWS + 1
     limit, usage, waiters = request.read("limit", ("usage", most), ("waiters", most))
-    quotas = [[_label(key or None), _number(used), _number(wanted)] for key, used, wanted in usage]
+    try:
+        (pauses,) = request.read(("pauses", most))
+    except UnknownMethod:  # the citizen runs a release without pauses
+        pauses = []
+    quotas = [[_quota_key(key), _amount(used), _amount(wanted)] for key, used, wanted in usage]
+    ends: list[list[Cell]] = [
+        ["all keys" if key is None else code(key), f"{end:%F %T} UTC" if end else "unknown"]
+        for key, end in pauses
+    ]
     requests = [
-        [str(ticket), _label(key or None), _number(amount), _session(session)]
+        [str(ticket), _quota_key(key), _amount(amount), _session(session)]
         for ticket, key, amount, session in waiters
     ]
     return request.sheet(
         {"Rate": _rate(limit), "Waiting": _how_many(waiters)},
+        *([first_rows("Paused", ["Key", "Until"], ends, "")] if ends else []),
         first_rows("Usage", ["Key", "Used", "Requested"], quotas, "No recent grants."),
         first_rows(
             "Waiting for quota", ["Ticket", "Key", "Amount", "Session"], requests, "No waiters."
         ),
     )
+
+
+def _quota_key(key: object) -> Cell:
+    return "" if key == "" else code(key)
 
 
 def _election(request: Request) -> Sheet:

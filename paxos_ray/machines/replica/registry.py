@@ -46,6 +46,7 @@ from paxos_ray.machines.standard.base import (
     check_quota,
     session_of,
 )
+from paxos_ray.machines.standard.rate_clock import ClockJump
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.stored.tables import StoredTables, TablePlace
 from paxos_ray.machines.values.argument_kinds import rows_of
@@ -171,13 +172,13 @@ class ObjectRegistry:
 
         self.messages.deliver(stamp, apply)
 
-    def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
+    def note_clock_jump(self, jump: ClockJump) -> None:
         """Tell all rate limits how far `set_clock` is about to move the wall clock."""
         for name, store in self.messages.stores.items():
-            store.note_clock_jump(jump_ms, stamp)
+            store.note_clock_jump(jump)
             self._note_change(name)
         for name, limiter in self._rate_limiters.items():
-            limiter.note_clock_jump(jump_ms, stamp)
+            limiter.note_clock_jump(jump)
             self._set_alarm_of(name)
 
     def set_clock(self, clock: ClockSetting | None) -> None:

@@ -29,6 +29,7 @@ from paxos_ray.machines.operations import (
     Raise,
     Runs,
     SetClock,
+    SetClockFrom,
     SetFull,
     SetStored,
     decode,
@@ -44,6 +45,7 @@ from paxos_ray.machines.replica.scheduling import HookContexts
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
 from paxos_ray.machines.standard.base import natural
+from paxos_ray.machines.standard.rate_clock import ClockJump
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.machines.values.digest import digest, digesting, run_steps
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
@@ -86,6 +88,7 @@ class Replica:
     __slots__ = (
         "_acclimated",
         "_citizens",
+        "_clock_source",
         "_objects",
         "_sessions",
         "applied",
@@ -106,6 +109,7 @@ class Replica:
         self._sessions = Sessions()
         self._citizens: tuple[str, ...] = ()  # as of the latest government
         self._acclimated: tuple[str, ...] = ()
+        self._clock_source: tuple[bytes, ...] = ()  # see `SetClockFrom`
         self.applied: Position = NOTHING
         """The position up to which the log is applied."""
         self.last_stamp = 0
@@ -146,7 +150,7 @@ class Replica:
             decoded = decode(body, self.level) if position.entry else None
         except Malformed as error:
             decoded = error
-        if type(decoded) is SetClock:  # first, so that due timers see the new time
+        if isinstance(decoded, (SetClock, SetClockFrom)):  # first, so due timers see the new time
             self._set_clock(decoded)
         contexts: HookContexts | None = None
         if ended or self._objects.has_alarms:
@@ -189,10 +193,15 @@ class Replica:
         fields = position, replies, fresh, events, type(decoded) is Pass and decoded.audit
         return tuple.__new__(Applied, fields)  # twice as fast as `Applied(…)`
 
-    def _set_clock(self, setting: SetClock) -> None:
+    def _set_clock(self, setting: SetClock | SetClockFrom) -> None:
+        source = setting.source if isinstance(setting, SetClockFrom) else ()
         if self.clock is not None and self.level >= Feature.WALL_CLOCK_RATES:
             former_offset_ms, _ = self.clock
-            self._objects.note_clock_jump(setting.offset_ms - former_offset_ms, self.last_stamp)
+            before = self._clock_source
+            is_restart = before[:1] != source[:1] and any(id in before[1:] for id in source[1:])
+            jump = ClockJump(setting.offset_ms - former_offset_ms, self.last_stamp, is_restart)
+            self._objects.note_clock_jump(jump)
+        self._clock_source = source
         self.clock = (setting.offset_ms, setting.seed)
         self._objects.set_clock(self.clock)
 
@@ -439,6 +448,7 @@ class Replica:
             "level": self.level,
             "python": self.python,
             **({} if self.clock is None else {"clock": self.clock}),
+            **({"clock source": self._clock_source} if self._clock_source else {}),
             **({"held": True} if self.is_held else {}),
             **({"quota": tuple(self.quota)} if self.quota.limit else {}),
             **erasure,
@@ -488,6 +498,7 @@ class Replica:
             if "clock" in snapshot:
                 offset_ms, seed = snapshot["clock"]
                 restored.clock = (int(offset_ms), bytes(seed))
+            restored._clock_source = tuple(map(bytes, snapshot.get("clock source", ())))
             restored._citizens = _ids(snapshot["citizens"])
             restored._acclimated = _ids(snapshot["acclimated"])
             restored._objects.set_clock(restored.clock)
@@ -571,6 +582,8 @@ class Replica:
             rest["timers"] = self._objects.timers()
         if self.clock is not None:
             rest["clock"] = self.clock
+        if self._clock_source:
+            rest["clock source"] = self._clock_source
         if self.is_held:
             rest["held"] = True
         if self.quota.limit:

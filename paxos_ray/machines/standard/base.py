@@ -150,21 +150,23 @@ class Standard:
 
     def discard(self) -> None:
         """Incrementally free the large parts of a removed object."""
-        for field in self._attributes():
-            part = getattr(self, field)
+        for part in self._contents():
             if hasattr(part, "let_go"):
                 release(part)
 
     def weighing(self) -> Weighing:
         """Estimate the contents' size in bytes. The object may change between steps."""
         total = 0
-        for field in self._attributes():
-            part = getattr(self, field)
+        for part in self._contents():
             if isinstance(part, Pages) and part:
                 total += yield from part.weighing()
             elif isinstance(part, dict) and part:
                 total += yield from weighing(list(part.values()))
         return total
+
+    def _contents(self) -> Iterator[Any]:
+        """Yield the parts to weigh and to free. By default, these are the attributes."""
+        return (getattr(self, field) for field in self._attributes())
 
     def _attributes(self) -> Iterator[str]:
         for owner in type(self).__mro__:

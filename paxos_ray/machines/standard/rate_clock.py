@@ -17,12 +17,26 @@ _ROWS_PER_PERIOD: Final = 50  # part of `Feature.WALL_CLOCK_RATES`
 _SKEW_MS: Final = 60_000
 """The allowed clock skew between leaders. Part of `Feature.WALL_CLOCK_RATES`."""
 
+_DRIFT_MS: Final = 50
+"""How far the log's wall clock can lag behind its leader's. Part of `Feature.RECORDED_RESTARTS`."""
+
 _SETBACK_LIFETIME_MS: Final = 86_400_000
 """How long the wall clock must stay set back before it is considered correct.
 
 Without this limit, a clock that was once a year ahead would hide all later downtime. Part of
 `Feature.WALL_CLOCK_RATES`.
 """
+
+
+class ClockJump(NamedTuple):
+    """A change of the log's wall clock at `stamp`, backward if `ms` is negative.
+
+    `is_restart` means that a new process read the same machine's clock, so there is no skew.
+    """
+
+    ms: int
+    stamp: int
+    is_restart: bool = False
 
 
 class RateClock(NamedTuple):
@@ -44,14 +58,16 @@ class RateClock(NamedTuple):
         """Return the first stamp at which the clock has reached `time_ms`."""
         return max(time_ms - self.skipped_ms, 0)
 
-    def after_jump(self, jump_ms: int, stamp: int) -> RateClock:
-        """Return the clock after a wall-clock jump, backward if `jump_ms` is negative."""
-        if abs(jump_ms) <= _SKEW_MS:
+    def after_jump(self, jump: ClockJump) -> RateClock:
+        """Return the clock after a wall-clock jump."""
+        jump_ms, stamp, is_restart = jump
+        allowance_ms = _DRIFT_MS if is_restart else _SKEW_MS
+        if abs(jump_ms) <= allowance_ms:
             return self
         setback_ms = self.setback_ms if stamp < self.setback_stamp + _SETBACK_LIFETIME_MS else 0
         gain_ms = jump_ms - setback_ms
         return RateClock(
-            skipped_ms=self.skipped_ms + max(gain_ms - _SKEW_MS, 0),
+            skipped_ms=self.skipped_ms + max(gain_ms - allowance_ms, 0),
             setback_ms=max(-gain_ms, 0),
             setback_stamp=stamp if jump_ms < 0 else self.setback_stamp,
         )

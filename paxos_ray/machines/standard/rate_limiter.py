@@ -14,27 +14,34 @@ therefore goes through these stages:
 
 A caller of `await_offer` promises not to use a grant that arrives more than `claim_ms` after it
 sent its latest claim. The grant therefore counts as used after that time, in case it has died.
+
+A limiter can have several quotas. A request then waits until all of its amounts fit, and goes
+through the stages as a whole.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import replace
-from itertools import islice
-from math import ceil
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from heapq import merge
+from itertools import chain, groupby
 from sys import maxsize
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.core.position import Position
+from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import ConfiguredOtherwise, InvalidArguments
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import unqualified
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import (
-    MAX_ENDED_PER_ENTRY,
     BySession,
     Standard,
+    check_quota,
     first,
     natural,
     session_of,
@@ -43,88 +50,109 @@ from paxos_ray.machines.standard.leases import CANCELLED, GONE, GRANTED, WAITING
 from paxos_ray.machines.standard.method_spec import change, query
 from paxos_ray.machines.standard.method_spec import since as since_level
 from paxos_ray.machines.standard.offers import PASSED, Offers, earliest
-from paxos_ray.machines.standard.rate_clock import (
-    MAX_PERIOD_S,
-    MIN_PERIOD_S,
-    RateClock,
-    row_ms,
+from paxos_ray.machines.standard.rate_arguments import (
+    ALL_KEYS,
+    AMOUNT,
+    KEY,
+    PAUSE,
+    PERIOD,
+    RATES,
+    RECEIPT,
+    UNNAMED,
+    Amount,
+    Amounts,
+    EarlierForms,
+    Key,
+    Rates,
+    as_given,
+    by_quota,
+    describe_rates,
+    in_ms,
+    key_in,
+    rates_in,
+    stored_key,
 )
-from paxos_ray.machines.values.argument_kinds import (
-    FLAG,
-    NATURAL,
-    POSITIVE,
-    TEXT,
-    ArgumentKind,
-    maybe,
-)
-from paxos_ray.machines.values.checks import Duration, seconds
+from paxos_ray.machines.standard.rate_clock import ClockJump, RateClock
+from paxos_ray.machines.standard.rate_pauses import Pauses
+from paxos_ray.machines.standard.rate_quota import Quota
+from paxos_ray.machines.standard.rate_receipts import Receipt, Settled, Settlement
+from paxos_ray.machines.values.argument_kinds import FLAG, NATURAL, POSITIVE, maybe
+from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.paged_snapshot import Fields, Frozen, load_rows
-from paxos_ray.machines.values.reprs import describe_number
+from paxos_ray.machines.values.reprs import describe_key, describe_number
 
 OFFERED: Final = "offered"
 CLAIMED: Final = "claimed"
 
-_PERIOD: Final = ArgumentKind(
-    "a number of seconds, from 1 ms to 366 days",
-    lambda value: type(value) in (int, float) and MIN_PERIOD_S <= value <= MAX_PERIOD_S,
-)
+_KEYS_WHEN_FULL: Final = 1_000
+"""A full island accepts no new key beyond this many. Part of `Feature.SEVERAL_QUOTAS`."""
+
+_UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Request(NamedTuple):
-    """A request that has not been used yet. Its `stage` is `WAITING`, `OFFERED` or `CLAIMED`."""
+    """A request that has not been used yet. Its `stage` is `WAITING`, `OFFERED` or `CLAIMED`.
+
+    An integer `amount` belongs to the unnamed quota.
+    """
 
     session: tuple[int, ...]
     key: str
-    amount: int
+    amount: int | Amounts
     stage: str
 
-
-class Usage(NamedTuple):
-    """One key's total amounts. `counted` includes everything that is offered, claimed or used."""
-
-    counted: int = 0
-    waiting: int = 0
+    @property
+    def amounts(self) -> Amounts:
+        """The amount of each quota."""
+        return ((UNNAMED, self.amount),) if isinstance(self.amount, int) else self.amount
 
 
 class RateLimiter(Standard):
-    """A quota that refills over time, with a separate allowance and wait queue for each key.
+    """Quotas that refill over time, with a separate allowance and wait queue for each key.
 
     Publishes `(event, ticket)`, keyed by the ticket, when a request leaves the wait queue. `event`
     is `granted`, `cancelled`, `passed` or `ended` (for a session). `("resized", rate, period_s)`
-    has no key.
+    has no key, and contains the arguments of `resize`.
     """
 
     __slots__ = (
-        *("_by_time", "_clock", "_last", "_owned", "_period_ms", "_queues", "_rate", "_requests"),
-        *("_claims", "_offers", "_usage", "_uses"),
+        *("_claims", "_clock", "_created", "_last", "_offers", "_owned", "_pauses", "_queues"),
+        *("_quotas", "_requests", "_settled"),
     )
 
     kind = "rate_limiter"
     since = Feature.RATE_LIMITERS
 
     def __init__(self) -> None:
-        self._rate = 0  # until it is configured
-        self._period_ms = 0
+        self._quotas: dict[str, Quota] = {}  # empty until it is configured
+        self._created = 0, 0  # earlier receipts belong to a retired limiter with the same name
         self._last = 0  # the highest ticket so far
         self._clock = RateClock()
         self._requests: Pages[int, Fields] = Pages()  # plain `Request`s by ticket
-        self._uses: Pages[tuple[str, int], Fields] = Pages()  # `(amount,)` by key and clock time
         self._offers = Offers()
         self._claims = Offers()  # the claimed requests that count as used if no report comes
+        self._pauses = Pauses()
+        self._settled = Settled()
         # The rest are indexes, which snapshots omit.
-        self._usage: Pages[str, Usage] = Pages()
         self._queues: Pages[tuple[str, int], None] = Pages()  # (key, ticket)
-        self._by_time: Pages[tuple[int, str], None] = Pages()  # the keys of `_uses`, reversed
         self._owned = BySession()
 
-    @change(roles.CONFIGURE, rate=POSITIVE, period_s=_PERIOD)
-    def configure(self, context: Context, rate: int, period_s: Duration) -> bool:
+    def apply(self, method: str, arguments: tuple[Any, ...], context: Context) -> Any:
+        """See `Standard.apply`. Earlier levels reject the arguments that they always did."""
+        if context.level < Feature.SEVERAL_QUOTAS and method in self._changes:
+            if (form := EarlierForms.changes.get(unqualified(method))) is not None:
+                form.check(arguments)
+        return super().apply(method, arguments, context)
+
+    @change(roles.CONFIGURE, rate=RATES, period_s=maybe(PERIOD))
+    def configure(self, context: Context, rate: Rates, period_s: Duration | None = None) -> bool:
         """Set the rate, unless it is already configured.
 
         Each client can call this method to assert the rate that it expects.
 
         Args:
-            rate: The total amount to grant for each key in any window of `period_s`.
+            rate: The total amount to grant for each key in any window of `period_s`. For several
+                quotas, pass a dict with a `Rate` for each name instead.
             period_s: The length of the window, in seconds, from 1 ms to 366 days.
 
         Returns:
@@ -133,107 +161,108 @@ class RateLimiter(Standard):
         Raises:
             ConfiguredOtherwise: The rate or the period was already set to a different value.
         """
-        if not self._rate:
+        if not self._quotas:
             self.resize(context, rate, period_s)
             return True
-        if (rate, _in_ms(period_s)) != (self._rate, self._period_ms):
+        if (rates := rates_in(rate, period_s)) != self._rates():
             raise ConfiguredOtherwise(
-                f"the rate is {_describe(self._rate, self._period_ms)}, not "
-                f"{_describe(rate, _in_ms(period_s))}: omit the rate to use the current one, or "
-                "call resize to change it"
+                f"the rate is {describe_rates(self._rates())}, not {describe_rates(rates)}: omit "
+                "the rate to use the current one, or call resize to change it"
             )
         return False
 
-    @change(roles.MANAGE, rate=POSITIVE, period_s=_PERIOD)
-    def resize(self, context: Context, rate: int, period_s: Duration) -> tuple[int, float] | None:
-        """Change the rate and return the previous `limit`.
+    @change(roles.MANAGE, rate=RATES, period_s=maybe(PERIOD))
+    def resize(self, context: Context, rate: Rates, period_s: Duration | None = None) -> Any:
+        """Replace the rate or all of the quotas, and return the previous `limit`.
 
-        Grants that still count do so toward the new rate and period. A waiting request that exceeds
-        the new rate fails.
+        Grants that still count do so toward their quota's new rate and period, and a quota with a
+        new name starts unused. A waiting request fails if it exceeds the new rate or needs a quota
+        that was removed.
 
         Args:
-            rate: The total amount to grant for each key in any window of `period_s`.
+            rate: The total amount to grant for each key in any window of `period_s`. For several
+                quotas, pass a dict with a `Rate` for each name instead.
             period_s: The length of the window, in seconds, from 1 ms to 366 days.
         """
-        before = self.limit()
-        self._rate = rate
-        self._period_ms = _in_ms(period_s)
-        if self.limit() != before:
-            context.publish(("resized", rate, self._period_ms / 1000))
-            waiters = list(self._queues)
-            for _, ticket in waiters:
-                if self._request(ticket).amount > rate:
-                    self._end(context, ticket, CANCELLED)
-            for key in dict.fromkeys(key for key, _ in waiters):
-                self._serve(context, key)
+        before, rates = self.limit(), rates_in(rate, period_s)
+        if rates == self._rates():
+            return before
+        if not self._quotas and context.level >= Feature.SEVERAL_QUOTAS:
+            self._created = context.position.government, context.position.entry
+        limit = as_given({name: (rate, ms / 1000) for name, (rate, ms) in rates.items()})
+        context.publish(("resized", *(limit if UNNAMED in rates else (limit, None))))
+        waiters = list(self._queues)
+        if not self._quotas.keys() <= rates.keys():
+            self._leave_quotas(context, rates)
+        self._quotas = {
+            name: self._quotas.get(name) or Quota(*rates[name], self._last) for name in rates
+        }
+        for name, quota in self._quotas.items():
+            quota.rate, quota.period_ms = rates[name]
+        for _, ticket in list(self._queues):
+            if any(amount > rates[name][0] for name, amount in self._request(ticket).amounts):
+                self._end(context, ticket, CANCELLED)
+        for key in dict.fromkeys(key for key, _ in waiters):
+            self._serve(context, key)
         return before
 
-    @change(roles.MANAGE, amount=POSITIVE, key=TEXT, wait=FLAG)
+    @change(roles.MANAGE, amount=AMOUNT, key=KEY, wait=FLAG)
     def acquire(
-        self, context: Context, amount: int = 1, key: str = "", wait: bool = True
-    ) -> tuple[bool, int | None, int | None]:
+        self, context: Context, amount: Amount = 1, key: Key = "", wait: bool = True
+    ) -> tuple[bool, int | None, Any]:
         """Request an amount without waiting for the grant.
 
         Returns:
-            `(True, ticket, None)` if the request is claimed, `(False, ticket, None)` if it is
+            `(True, ticket, receipt)` if the request is claimed, `(False, ticket, None)` if it is
             waiting, or `(False, None, delay_ms)` if it would have to wait and `wait` is False.
+            Below `Feature.SEVERAL_QUOTAS`, the receipt is None.
 
         Raises:
             InvalidArguments: `amount` exceeds the rate, or no rate is configured.
+            IslandFull: The key is new, and neither the island nor the limiter has space for it.
         """
-        if not self._rate:
-            raise InvalidArguments(
-                "the rate limiter has no rate: pass one to island.rate_limiter, or call configure"
-            )
-        if amount > self._rate:
-            raise InvalidArguments(
-                f"{describe_number(amount)} exceeds the rate of "
-                f"{_describe(self._rate, self._period_ms)}: split the request or raise the rate"
-            )
-        is_granted = amount <= self.available(key)
+        amounts = self._checked(amount)
+        stored = self._stored_key(context, key)
+        is_granted = not amounts or (self._is_next(stored) and self._fits(stored, amounts))
         if not is_granted and not wait:
             return False, None, self.estimate(context, amount, key)
+        if amounts:
+            self._check_space(context, stored)
         self._last += 1
-        stage = CLAIMED if is_granted else WAITING
-        self._add(self._last, Request(tuple(context.session), key, amount, stage))
-        return is_granted, self._last, None
+        size = amount if amounts and isinstance(amount, int) else amounts
+        request = Request(tuple(context.session), stored, size, CLAIMED if is_granted else WAITING)
+        self._add(self._last, request)
+        receipt = self._receipt(context, self._last, request) if is_granted else None
+        return is_granted, self._last, receipt
 
     @since_level(Feature.LAPSING_OFFERS)
-    @change(roles.MANAGE, claim_ms=POSITIVE, amount=POSITIVE, key=TEXT)
+    @change(roles.MANAGE, claim_ms=POSITIVE, amount=AMOUNT, key=KEY)
     def await_offer(
-        self, context: Context, claim_ms: int, amount: int = 1, key: str = ""
-    ) -> tuple[bool, int | None, int | None]:
+        self, context: Context, claim_ms: int, amount: Amount = 1, key: Key = ""
+    ) -> tuple[bool, int | None, Any]:
         """Request an amount. The request is passed over unless it claims within `claim_ms`."""
-        is_granted, ticket, delay_ms = self.acquire(context, amount, key)
+        is_granted, ticket, receipt = self.acquire(context, amount, key)
         assert ticket is not None
         if is_granted:
             self._await_report(context, ticket, claim_ms)
         else:
             self._offers.expect(ticket, claim_ms)
-        return is_granted, ticket, delay_ms
+        return is_granted, ticket, receipt
 
-    @change(roles.MANAGE, amount=POSITIVE, key=TEXT)
-    def estimate(self, context: Context, amount: int, key: str) -> int:
+    @change(roles.MANAGE, amount=AMOUNT, key=KEY)
+    def estimate(self, context: Context, amount: Amount, key: Key) -> int:
         """Return the earliest time at which a new request could be granted, in ms from now.
 
-        This changes nothing, but a query does not know the time.
+        This changes nothing, but a query does not know the time. It assumes no refunds.
         """
-        if not self._rate:
-            return 0
-        usage = self._usage_of(key)
-        # Each unit of the rate serves one unit of the wait queue per period.
-        periods, unit = divmod(usage.waiting + amount - 1, self._rate)
-        excess = usage.counted + unit + 1 - self._rate
+        stored, amounts = self._stored_key(context, key), by_quota(amount)
         now_ms = self._clock.time_at(context.stamp)
-        delay_ms = 0
-        for (_, time_ms), (used,) in self._uses.items((key, 0), (key, maxsize)):
-            if excess <= 0:
-                break
-            excess -= used
-            delay_ms = max(0, time_ms + self._lifetime_ms - now_ms)
-        if excess > 0:  # the rest has not been reported yet
-            delay_ms = self._lifetime_ms
-        return delay_ms + periods * self._lifetime_ms
+        pause_ms = max(0, self._pauses.end_ms(stored) - now_ms)
+        delays = (
+            quota.delay_ms(stored, amounts.get(name, 0), now_ms, pause_ms)
+            for name, quota in self._quotas.items()
+        )
+        return max(delays, default=0)
 
     @change(roles.USE, ticket=NATURAL)
     def claim(self, context: Context, ticket: int) -> str:
@@ -245,6 +274,15 @@ class RateLimiter(Standard):
         if claim_ms := self._offers.forget(ticket) or self._claims.forget(ticket):
             self._await_report(context, ticket, claim_ms)
         return GRANTED
+
+    @since_level(Feature.SEVERAL_QUOTAS)
+    @change(roles.USE, ticket=NATURAL)
+    def collect(self, context: Context, ticket: int) -> str | Fields | None:
+        """Claim a grant and return its receipt. If there is no grant, behave like `cancel`."""
+        result = self.claim(context, ticket)
+        if result != GRANTED:
+            return result
+        return self._receipt(context, ticket, self._request(ticket))
 
     @change(roles.USE, ticket=NATURAL)
     def report(self, context: Context, ticket: int) -> None:
@@ -270,39 +308,125 @@ class RateLimiter(Standard):
         self._serve(context, request.key)
         return CANCELLED
 
-    @query()
-    def limit(self) -> tuple[int, float] | None:
-        """Return `(rate, period_s)`, or None if no rate is configured."""
-        return (self._rate, self._period_ms / 1000) if self._rate else None
+    @since_level(Feature.SEVERAL_QUOTAS)
+    @change(roles.MANAGE, receipt=RECEIPT, used=AMOUNT)
+    def settle(self, context: Context, receipt: Fields, used: Amount) -> None:
+        """Refund or charge the difference between a grant and what was `used`, at most once."""
+        ticket, key, amounts, position, claimed_ms = Receipt._make(receipt)
+        granted = dict(amounts)
+        true_amounts = by_quota(used) if used else dict.fromkeys(granted, 0)
+        self._check_names(name for name in true_amounts if name not in granted)
+        # A restored island reuses the tickets that it lost, as does a limiter that is recreated.
+        series = 0 if position < self._created else 1 + position[0] // EPOCH
+        settlement = self._settled.add(series, ticket)
+        if settlement is Settlement.REPEATED:
+            return
+        is_current = series == 1 + context.position.government // EPOCH
+        if is_current and ticket in self._requests and self._request(ticket).stage == CLAIMED:
+            self._use(context, ticket)  # another process settles it before its report arrives
+        may_refund = is_current and settlement is Settlement.FIRST
+        now_ms = self._clock.time_at(context.stamp)
+        for name, amount in true_amounts.items():
+            quota, extra = self._quotas.get(name), amount - granted.get(name, 0)
+            if quota is not None and extra > 0:
+                quota.use(key, extra, now_ms)
+            elif quota is not None and extra and may_refund and ticket > quota.after_ticket:
+                quota.refund(key, -extra, claimed_ms, now_ms)
+        self._serve(context, key)
 
-    @query(key=TEXT)
-    def available(self, key: str = "") -> int:
-        """Return the largest amount that would be granted immediately, which is 0 if others wait.
+    @since_level(Feature.SEVERAL_QUOTAS)
+    @change(roles.MANAGE, duration_s=PAUSE, key=maybe(KEY))
+    def pause(self, context: Context, duration_s: Duration, key: Key | None = None) -> None:
+        """Grant nothing to any process for a while, for example after a `Retry-After` header.
+
+        Waiters keep their order, and grants that were already made stay valid. A pause never
+        shortens an earlier one.
+
+        Args:
+            duration_s: How long to pause, in seconds, up to 366 days.
+            key: The key to pause, where `""` is the default key. By default, pauses all keys.
+
+        Raises:
+            InvalidArguments: An argument is invalid, or the limiter has no rate.
+            IslandFull: The key is new, and neither the island nor the limiter has space for it.
+        """
+        self._check_names(())
+        stored = ALL_KEYS if key is None else stored_key(key)
+        if duration_ms := in_ms(duration_s):
+            self._check_space(context, stored)
+            end = context.stamp + duration_ms + 1  # stamps are rounded down
+            wall_ms = None if context.clock is None else end + context.clock[0]
+            self._pauses.extend(stored, self._clock.time_at(end), wall_ms)
+
+    @query()
+    def limit(self) -> Any:
+        """Return `(rate, period_s)`, or None if no rate is configured.
+
+        For named quotas, returns a dict with such a pair for each name.
+        """
+        limits = {name: (rate, ms / 1000) for name, (rate, ms) in self._rates().items()}
+        return as_given(limits) or None
+
+    @query(key=KEY)
+    def available(self, key: Key = "") -> Any:
+        """Return the largest amount that would be granted immediately.
+
+        That is 0 during a pause or if others wait. For named quotas, returns a dict of amounts.
 
         Args:
             key: The key whose quota to read. Defaults to the quota of requests without a key.
         """
-        usage = self._usage_of(key)
-        return 0 if usage.waiting else max(0, self._rate - usage.counted)
+        stored = stored_key(key)
+        is_next = self._is_next(stored)
+        free = {name: quota.free(stored) if is_next else 0 for name, quota in self._quotas.items()}
+        return as_given(free) or 0
 
     @query(most=maybe(POSITIVE))
-    def usage(self, most: int | None = None) -> list[tuple[str, int, int]]:
+    def usage(self, most: int | None = None) -> list[tuple[Any, Any, Any]]:
         """Return `(key, amount that counts toward the rate, amount waiting)` for each active key.
+
+        For named quotas, the amounts are dicts.
 
         Args:
             most: Maximum number of keys to return, in sorted order. By default, returns all.
         """
-        return [(key, *usage) for key, usage in first(self._usage.items(), most)]
+        rows = []
+        for key, _ in first(groupby(merge(*(each.usage for each in self._quotas.values()))), most):
+            totals = {name: quota.usage_of(key) for name, quota in self._quotas.items()}
+            counted = as_given({name: usage.counted for name, usage in totals.items()})
+            waiting = as_given({name: usage.waiting for name, usage in totals.items()})
+            rows.append((key_in(key), counted, waiting))
+        return rows
 
     @query(most=maybe(POSITIVE))
-    def waiters(self, most: int | None = None) -> list[tuple[int, str, int, tuple[int, ...]]]:
+    def waiters(self, most: int | None = None) -> list[tuple[int, Any, Any, tuple[int, ...]]]:
         """Return `(ticket, key, amount, session)` for each waiting request, by key and in order.
 
         Args:
             most: Maximum number of requests to return. By default, returns all of them.
         """
         requests = ((ticket, self._request(ticket)) for _, ticket in first(self._queues, most))
-        return [(ticket, each.key, each.amount, each.session) for ticket, each in requests]
+        return [
+            (ticket, key_in(request.key), as_given(dict(request.amounts)), request.session)
+            for ticket, request in requests
+        ]
+
+    @since_level(Feature.SEVERAL_QUOTAS)
+    @query(most=maybe(POSITIVE))
+    def pauses(self, most: int | None = None) -> list[tuple[Any, datetime | None]]:
+        """Return `(key, end)` for each pause. The key None comes first, and stands for all keys.
+
+        The end is in UTC. It is None if the pause began as the limiter was created.
+
+        Args:
+            most: Maximum number of pauses to return. By default, returns all of them.
+        """
+        ends = self._pauses.ends
+        keys = chain([ALL_KEYS] * (ALL_KEYS in ends), (key for key in ends if key != ALL_KEYS))
+        return [
+            (None if key == ALL_KEYS else key_in(key), _date(ends[key][1]))
+            for key in first(keys, most)
+        ]
 
     @query(ticket=NATURAL)
     def state(self, ticket: int) -> tuple[str, int]:
@@ -334,20 +458,18 @@ class RateLimiter(Standard):
             self._serve(context, key)
         return session in self._owned
 
-    def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
-        """Let periods elapse during downtime. See `RateClock.after_jump`."""
-        self._clock = self._clock.after_jump(jump_ms, stamp)
+    def note_clock_jump(self, jump: ClockJump) -> None:
+        """Let periods and pauses elapse during downtime. See `RateClock.after_jump`."""
+        self._clock = self._clock.after_jump(jump)
 
     def due(self) -> int | None:
-        """Return the stamp at which the oldest use stops counting or an offer lapses, or None."""
-        lapse = earliest(self._offers.due(), self._claims.due())
-        if not self._by_time:
-            return lapse
-        (time_ms, _), _ = self._by_time.first()
-        return earliest(self._clock.stamp_at(time_ms + self._lifetime_ms), lapse)
+        """Return the stamp at which the next use, pause or offer ends, or None."""
+        time_ms = earliest(self._pauses.due(), *(quota.due() for quota in self._quotas.values()))
+        stamp = None if time_ms is None else self._clock.stamp_at(time_ms)
+        return earliest(stamp, self._offers.due(), self._claims.due())
 
     def tick(self, context: Context) -> None:
-        """End lapsed offers and the uses older than the period, and serve their keys."""
+        """End lapsed offers, old uses and pauses, and serve their keys."""
         # Each claim has its own time, since its caller may receive the grant until then.
         for ticket in self._claims.take_lapsed(context.stamp, lambda ticket: (ticket,)):
             self._offers.give_up(self._siblings(ticket), context.stamp)
@@ -355,52 +477,144 @@ class RateLimiter(Standard):
         passed = self._offers.take_lapsed(context.stamp, self._siblings)
         for key in dict.fromkeys([self._end(context, ticket, PASSED).key for ticket in passed]):
             self._serve(context, key)
-        end = self._clock.time_at(context.stamp) - self._lifetime_ms + 1, ""
-        for (time_ms, key), _ in list(islice(self._by_time.items(None, end), MAX_ENDED_PER_ENTRY)):
-            self._remove_use(key, time_ms)
+        now_ms = self._clock.time_at(context.stamp)
+        for quota in self._quotas.values():
+            quota.expire(now_ms, partial(self._serve, context))
+        resumed = self._pauses.take_ended(now_ms)
+        if ALL_KEYS in resumed:
+            resumed = list(dict.fromkeys(key for key, _ in self._queues))
+        for key in resumed:
             self._serve(context, key)
 
     def snapshot(self) -> Any:
-        """Return the rate, period, last ticket, clock, requests, uses and any offers."""
-        head = self._rate, self._period_ms, self._last, tuple(self._clock)
-        both = self._offers, self._claims
-        offers = [each.snapshot() for each in both] if any(both) else []
-        return *head, Frozen(self._requests), Frozen(self._uses), *offers
+        """Return the form of `Feature.RATE_LIMITERS`, plus a dict if any later parts are in use."""
+        quotas = dict(self._quotas)
+        is_plain = UNNAMED in quotas and not quotas[UNNAMED].after_ticket
+        plain = quotas.pop(UNNAMED) if is_plain else Quota(0, 0)
+        parts = {
+            "quotas": {
+                name: (quota.rate, quota.period_ms, quota.after_ticket, Frozen(quota.uses))
+                for name, quota in quotas.items()
+            },
+            "created": any(self._created) and self._created,
+            "offers": self._offers.snapshot(),
+            "claims": self._claims.snapshot(),
+            "pauses": bool(self._pauses.ends) and (Frozen(self._pauses.ends),),
+            "settled": bool(self._settled) and self._settled.snapshot(),
+        }
+        later = {name: part for name, part in parts.items() if part}
+        head = plain.rate, plain.period_ms, self._last, tuple(self._clock)
+        return *head, Frozen(self._requests), Frozen(plain.uses), *([later] if later else [])
 
     def load(self, snapshot: Any) -> None:
         """See `Standard.load`."""
-        rate, period_ms, last, clock, requests, uses, *offers = snapshot
-        self._rate = natural(rate)
-        self._period_ms = natural(period_ms)
+        rate, period_ms, last, clock, requests, uses, *rest = snapshot
+        (later,) = rest or [{}]
         self._last = natural(last)
         self._clock = RateClock._make(map(natural, clock))
+        self._created = session_of(later.get("created", self._created))
+        quotas = {UNNAMED: (rate, period_ms, 0, uses)} if natural(rate) else later.get("quotas", {})
+        for name, (*numbers, its_uses) in quotas.items():
+            quota = self._quotas[name] = Quota(*map(natural, numbers))
+            assert type(name) is str and quota.rate
+            quota.load(its_uses)
         for ticket, (session, key, amount, stage) in load_rows(requests, 4).items():
+            request = Request(session_of(session), key, amount, stage)
             assert natural(ticket) <= last and type(key) is str
             assert stage in (WAITING, OFFERED, CLAIMED)
-            self._add(ticket, Request(session_of(session), key, natural(amount), stage))
-        for (key, time_ms), (amount,) in load_rows(uses, 1).items():
-            assert type(key) is str
-            self._add_use(key, natural(time_ms), natural(amount))
-        if offers:
-            for each, terms in zip((self._offers, self._claims), offers, strict=True):
-                each.load(terms, self._requests.__contains__)
+            assert all(natural(each) for _, each in request.amounts)
+            self._add(ticket, request)
+        self._offers.load(later.get("offers", {}), self._requests.__contains__)
+        self._claims.load(later.get("claims", {}), self._requests.__contains__)
+        if "pauses" in later:
+            self._pauses.load(*later["pauses"])
+        if "settled" in later:
+            self._settled.load(later["settled"])
 
-    @property
-    def _lifetime_ms(self) -> int:
-        """How long a use counts. Stamps are rounded down, hence the extra millisecond."""
-        return self._period_ms + 1
+    def _contents(self) -> Iterator[Any]:
+        """See `Standard._contents`."""
+        yield from (self._requests, self._queues, self._pauses.ends, self._pauses.by_time)
+        for quota in self._quotas.values():
+            yield from (quota.uses, quota.usage, quota.by_time)
+
+    def _rates(self) -> dict[str, tuple[int, int]]:
+        return {name: (quota.rate, quota.period_ms) for name, quota in self._quotas.items()}
+
+    def _check_names(self, names: Iterable[str]) -> None:
+        """Raise `InvalidArguments` unless the limiter is configured and has these quotas."""
+        if not self._quotas:
+            raise InvalidArguments(
+                "the rate limiter has no rate: pass one to island.rate_limiter, or call configure"
+            )
+        for name in names:
+            if name not in self._quotas:
+                example = as_given(dict.fromkeys(self._quotas, 1))
+                problem = f"has no quota {describe_key(name)}" if name else "has named quotas"
+                raise InvalidArguments(
+                    f"the rate limiter {problem}: pass an amount such as {example!r}"
+                )
+
+    def _checked(self, amount: Amount) -> Amounts:
+        """Return a request's amounts, or raise `InvalidArguments` if it can never be granted."""
+        amounts = by_quota(amount)
+        self._check_names(amounts if amount else ())  # 0 suits any quotas
+        wanted = tuple((name, each) for name, each in amounts.items() if each)
+        for name, each in wanted:
+            if each > self._quotas[name].rate:
+                raise InvalidArguments(
+                    f"{describe_number(each)} exceeds the rate of "
+                    f"{describe_rates({name: self._rates()[name]})}: split the request or raise "
+                    "the rate"
+                )
+        return wanted
+
+    def _check_space(self, context: Context, key: str) -> None:
+        """Raise `IslandFull` rather than add another key to many."""
+        if context.may_grow or context.level < Feature.SEVERAL_QUOTAS or key in ("", ALL_KEYS):
+            return
+        tables: list[Pages[str, Any]] = [quota.usage for quota in self._quotas.values()]
+        tables.append(self._pauses.ends)
+        if max(map(len, tables)) > _KEYS_WHEN_FULL and not any(key in table for table in tables):
+            check_quota(context)
+
+    def _stored_key(self, context: Context, key: Key) -> str:
+        return stored_key(key) if context.level >= Feature.SEVERAL_QUOTAS else str(key)
+
+    def _receipt(self, context: Context, ticket: int, request: Request) -> Fields | None:
+        if context.level < Feature.SEVERAL_QUOTAS:
+            return None
+        position = context.position.government, context.position.entry
+        now_ms = self._clock.time_at(context.stamp)
+        return tuple(Receipt(ticket, request.key, request.amounts, position, now_ms))
+
+    def _is_next(self, key: str) -> bool:
+        """Return whether only the quotas could make a new request wait."""
+        return not self._pauses.end_ms(key) and next(self._waiting_for(key), None) is None
+
+    def _fits(self, key: str, amounts: Amounts) -> bool:
+        return all(amount <= self._quotas[name].free(key) for name, amount in amounts)
 
     def _serve(self, context: Context, key: str) -> None:
         """Make offers to a key's waiting requests in order, while they fit."""
         while (ticket := next(self._waiting_for(key), None)) is not None:
             request = self._request(ticket)
-            if self._usage_of(key).counted + request.amount > self._rate:
+            if self._pauses.end_ms(key) or not self._fits(key, request.amounts):
                 return
             del self._queues[key, ticket]
             self._requests[ticket] = tuple(request._replace(stage=OFFERED))
-            self._count(key, counted=request.amount, waiting=-request.amount)
+            self._count(request, counted=1, waiting=-1)
             self._offers.make(ticket, context.stamp)
             context.publish((GRANTED, ticket), ticket)
+
+    def _leave_quotas(self, context: Context, kept: Container[str]) -> None:
+        """Cancel the requests that need other quotas. Claimed ones still count toward these."""
+        for ticket in list(self._requests):
+            request = self._request(ticket)
+            amounts = tuple((name, amount) for name, amount in request.amounts if name in kept)
+            if amounts != request.amounts and request.stage == CLAIMED:
+                self._requests[ticket] = tuple(request._replace(amount=amounts))
+            elif amounts != request.amounts:
+                self._end(context, ticket, CANCELLED)
 
     def _await_report(self, context: Context, ticket: int, claim_ms: int) -> None:
         self._claims.expect(ticket, claim_ms)
@@ -424,9 +638,9 @@ class RateLimiter(Standard):
         self._owned.add(request.session, ticket)
         if request.stage == WAITING:
             self._queues[request.key, ticket] = None
-            self._count(request.key, waiting=request.amount)
+            self._count(request, waiting=1)
         else:
-            self._count(request.key, counted=request.amount)
+            self._count(request, counted=1)
 
     def _end(self, context: Context, ticket: int, why: str) -> Request:
         """Remove a request, which then no longer counts."""
@@ -436,50 +650,23 @@ class RateLimiter(Standard):
         self._offers.forget(ticket)
         if request.stage == WAITING:
             del self._queues[request.key, ticket]
-            self._count(request.key, waiting=-request.amount)
+            self._count(request, waiting=-1)
             context.publish((why, ticket), ticket)
         else:
-            self._count(request.key, counted=-request.amount)
+            self._count(request, counted=-1)
         return request
 
     def _use(self, context: Context, ticket: int) -> None:
-        """Turn a claimed request into a use, merging the uses just before it into the same row."""
-        _, key, amount, _ = self._end(context, ticket, GONE)
-        now_ms = self._clock.time_at(context.stamp)
-        start_ms = now_ms - now_ms % row_ms(self._period_ms)
-        for (_, time_ms), _ in list(self._uses.items((key, start_ms), (key, maxsize))):
-            amount += self._remove_use(key, time_ms)
-        self._add_use(key, now_ms, amount)
+        """Start the period of a claimed request."""
+        request = self._end(context, ticket, GONE)
+        for name, amount in request.amounts:
+            self._quotas[name].use(request.key, amount, self._clock.time_at(context.stamp))
 
-    def _add_use(self, key: str, time_ms: int, amount: int) -> None:
-        self._uses[key, time_ms] = (amount,)
-        self._by_time[time_ms, key] = None
-        self._count(key, counted=amount)
-
-    def _remove_use(self, key: str, time_ms: int) -> int:
-        amount: int = self._uses.pop((key, time_ms))[0]
-        del self._by_time[time_ms, key]
-        self._count(key, counted=-amount)
-        return amount
-
-    def _usage_of(self, key: str) -> Usage:
-        usage: Usage = self._usage.get(key, Usage())
-        return usage
-
-    def _count(self, key: str, counted: int = 0, waiting: int = 0) -> None:
-        """Add to a key's totals. An idle key takes no space."""
-        before = self._usage_of(key)
-        usage = Usage(before.counted + counted, before.waiting + waiting)
-        if any(usage):
-            self._usage[key] = usage
-        else:
-            self._usage.pop(key, None)
+    def _count(self, request: Request, counted: int = 0, waiting: int = 0) -> None:
+        """Add the request's amounts to its key's totals, times these factors."""
+        for name, amount in request.amounts:
+            self._quotas[name].count(request.key, counted * amount, waiting * amount)
 
 
-def _in_ms(period_s: Duration) -> int:
-    """Round up, so that the limiter is never more permissive than it was asked to be."""
-    return ceil(round(1000 * seconds("period_s", period_s), 3))
-
-
-def _describe(rate: int, period_ms: int) -> str:
-    return f"{describe_number(rate)} per {period_ms / 1000:.12g} s"
+def _date(wall_ms: int | None) -> datetime | None:
+    return None if wall_ms is None else _UNIX_EPOCH + timedelta(milliseconds=wall_ms)

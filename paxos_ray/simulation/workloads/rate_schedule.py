@@ -1,4 +1,4 @@
-"""The `rates` workload: clients share a rate limiter.
+"""The `rates` workload: clients share a rate limiter, settle their grants and pause it.
 
 The bound is checked where it matters: at the virtual times at which the clients receive their
 grants, however late the responses are.
@@ -7,13 +7,14 @@ grants, however late the responses are.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
+from math import inf
 from random import Random
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines import Operation
 from paxos_ray.machines.operations import qualified, unqualified
-from paxos_ray.machines.standard.leases import GRANTED
+from paxos_ray.machines.standard.rate_arguments import UNNAMED, Key, as_given, by_quota
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.schedules.schedule import Summary
@@ -23,18 +24,43 @@ from paxos_ray.simulation.workloads.object_clients import RESTART_RATE, LevelCli
 from paxos_ray.simulation.world.monitor import Violation
 
 BOUND: Final = "grants in a period"
-"""The name of the check that no window of one period has more than the rate."""
+"""The name of the check that no window of one period has more than a quota's rate."""
+
+PAUSED: Final = "grants in a pause"
+"""The name of the check that a request made during a pause is granted only after it."""
 
 RATE: Final = 5
-KEYS: Final = ("", "ann")
+KEYS: Final = ("", 7)
 
 
-class Grant(NamedTuple):
-    """An amount that a client received at a virtual time."""
+@dataclass
+class Grant:
+    """A request, with the virtual times at which its client acted or learned something."""
 
-    key: str
-    amount: int
-    time_ms: int = 0
+    key: Key
+    amounts: dict[str, int]
+    asked_ms: int
+    received_ms: int = 0
+    receipt: Any = None
+    used: dict[str, int] = field(default_factory=dict)  # as every settlement reports it
+    settling_ms: float = inf  # when the first settlement was submitted
+    settled_ms: float = inf  # when one was first acknowledged
+
+    def counted(self, name: str, period_ms: int, later: Grant) -> int:
+        """Return the least that this must count toward a quota when `later` is received."""
+        start_ms, amount = later.received_ms - period_ms, self.amounts.get(name, 0)
+        extra = self.used.get(name, amount) - amount if self.settling_ms < later.received_ms else 0
+        own = amount + min(extra, 0) if self.received_ms >= start_ms else 0
+        is_charged = start_ms <= self.settling_ms and self.settled_ms < later.asked_ms
+        return own + (max(extra, 0) if is_charged else 0)
+
+
+class Pause(NamedTuple):
+    """A pause that was acknowledged at `known_ms`, and lasts at least until `end_ms`."""
+
+    key: Key | None
+    known_ms: int
+    end_ms: int
 
 
 def _call(method: str, *arguments: Any) -> Operation:
@@ -59,11 +85,21 @@ class RateCalls:
         return []
 
     def next_write(self) -> Operation:
-        """Return a new request, or claim or cancel the oldest one."""
-        random = self._random
+        """Return a request, a claim, a cancellation, a settlement or a pause."""
+        random, group = self._random, self._group
         if self._waiting and random.random() < 0.5:
-            return _call("claim" if random.random() < 0.9 else "cancel", self._waiting.popleft())
-        return _call("acquire", random.randint(1, 3), random.choice(KEYS), random.random() < 0.15)
+            return _call("collect" if random.random() < 0.9 else "cancel", self._waiting.popleft())
+        if group.grants and random.random() < group.settle_rate:
+            grant = random.choice(group.grants[-6:])  # any client's, even if it is already settled
+            if not grant.used:
+                grant.used = {name: random.randint(0, 4) for name in grant.amounts}
+                grant.settling_ms = group.now_ms
+            return _call("settle", grant.receipt, as_given(grant.used))
+        if random.random() < 0.01:
+            duration_ms = random.randint(1, max(group.periods_ms.values()))
+            return _call("pause", duration_ms / 1000, random.choice((None, *KEYS)))
+        amounts = {name: random.randint(0 if name else 1, 3) for name in group.periods_ms}
+        return _call("acquire", as_given(amounts), random.choice(KEYS), random.random() < 0.15)
 
     def next_query(self) -> Operation:
         """Return a query, whose result is not checked."""
@@ -72,33 +108,47 @@ class RateCalls:
     def on_write_result(self, call: Operation, result: Any) -> Any:
         """Continue the protocol."""
         _, method, arguments = call
+        group = self._group
         match unqualified(method), result:
             case "acquire", Refusal():  # the level was too low, or there is no rate yet
-                self._submit("configure", RATE, self._group.period_ms / 1000)
-            case "acquire", (is_granted, int(ticket), _):
+                rates = {name: (RATE, ms / 1000) for name, ms in group.periods_ms.items()}
+                self._submit("configure", *rates.get(UNNAMED, [rates]))
+            case "acquire", (is_granted, int(ticket), receipt):
                 amount, key, _ = arguments
-                self._requests[ticket] = Grant(key, amount)
+                self._requests[ticket] = Grant(key, dict(by_quota(amount)), self._sent_ms(call))
                 if is_granted:
-                    self._accept(ticket, call)
+                    self._accept(ticket, receipt, call)
                 else:
                     self._waiting.append(ticket)
-            case "claim", _ if result == GRANTED:
-                self._accept(arguments[0], call)
+            case "collect", tuple():
+                self._accept(arguments[0], result, call)
+            case "settle", None:
+                grant = next(
+                    each for each in reversed(group.grants) if each.receipt == arguments[0]
+                )
+                grant.settled_ms = min(grant.settled_ms, group.now_ms)
+            case "pause", None:
+                duration_s, key = arguments
+                end_ms = self._sent_ms(call) + round(1000 * duration_s)
+                group.pauses.append(Pause(key, group.now_ms, end_ms))
         return result
 
     def on_query_result(self, call: Operation, result: Any) -> Any:
         """Return the result unchanged."""
         return result
 
-    def _accept(self, ticket: int, call: Operation) -> None:
+    def _sent_ms(self, call: Operation) -> int:
+        writes = reversed(self._group.members[self._index].writes)
+        return next(write.invoked_ms for write in writes if write.call is call)
+
+    def _accept(self, ticket: int, receipt: Any, call: Operation) -> None:
         """Use a grant, unless its response took so long that the session may have ended."""
         group = self._group
-        writes = reversed(group.members[self._index].writes)
-        sent_ms = next(write.invoked_ms for write in writes if write.call is call)
-        if group.now_ms - sent_ms >= group.profile.lifetime_ms:
-            self._submit("claim", ticket)
+        if group.now_ms - self._sent_ms(call) >= group.profile.lifetime_ms:
+            self._submit("collect", ticket)
         else:
-            group.grants.append(self._requests.pop(ticket)._replace(time_ms=group.now_ms))
+            grant = self._requests.pop(ticket)
+            group.grants.append(replace(grant, received_ms=group.now_ms, receipt=receipt))
             self._submit("report", ticket)
 
     def _submit(self, method: str, *arguments: Any) -> None:
@@ -109,11 +159,16 @@ class RateClients(LevelClients):
     """Clients that share one rate limiter. `grants` lists what they received, in order."""
 
     def __init__(self, seed: int, *arguments: Any) -> None:
-        self._rate_random = Random(f"rates {seed}")
+        self._rate_random = random = Random(f"rates {seed}")
         self._generator_count = 0
         self.grants: list[Grant] = []
+        self.pauses: list[Pause] = []
         super().__init__(seed, *arguments)
-        self.period_ms = self._rate_random.choice((1, 2, 5, 15)) * self._plan.settings.ping
+        self.settle_rate = random.choice((0, 0.2, 0.2))
+        self.periods_ms = {
+            name: random.choice((1, 2, 5, 15)) * self._plan.settings.ping
+            for name in random.choice(([UNNAMED], ["requests", "tokens"]))
+        }
 
     def _new_generator(self, client: str) -> RateCalls:
         self._generator_count += 1
@@ -144,17 +199,24 @@ class RateSchedule(CounterSchedule):
         return RateClients(self.seed, self.world, self.global_log, self.plan, random)
 
     def _check_results(self) -> None:
-        """Check every window that begins with a grant, and that the citizens agree."""
+        """Check every window that ends with a grant, every pause, and that the citizens agree."""
         grants = self.clients.grants
-        for index, first in enumerate(grants):
-            end_ms = first.time_ms + self.clients.period_ms
-            window = [each for each in grants[index:] if each.time_ms <= end_ms]
-            total = sum(each.amount for each in window if each.key == first.key)
-            if total > RATE:
-                detail = f"key {first.key!r} got {total} from {first.time_ms} to {end_ms} ms"
-                raise Violation(BOUND, f"{detail}, and the rate is {RATE}")
+        for index, last in enumerate(grants):
+            earlier = [grant for grant in grants[:index] if grant.key == last.key]
+            for name, amount in last.amounts.items():
+                period_ms = self.clients.periods_ms[name]
+                total = amount + sum(grant.counted(name, period_ms, last) for grant in earlier)
+                if amount and total > RATE:
+                    raise Violation(BOUND, f"{total} of {RATE} in the {period_ms} ms up to {last}")
+            for pause in self.clients.pauses if any(last.amounts.values()) else ():
+                is_during = pause.known_ms < last.asked_ms and last.received_ms < pause.end_ms
+                if is_during and pause.key in (None, last.key):
+                    raise Violation(PAUSED, f"{last} was received during {pause}")
         self._compare_citizens()
 
     def _fill(self, summary: Summary) -> None:
         super()._fill(summary)
-        summary.deeds["quota is granted"] = len(self.clients.grants)
+        grants = self.clients.grants
+        summary.deeds["quota is granted"] = len(grants)
+        summary.deeds["a grant is settled"] = sum(grant.settled_ms < inf for grant in grants)
+        summary.deeds["a limiter is paused"] = len(self.clients.pauses)

@@ -142,6 +142,15 @@ def test_a_rate_limiter_shows_its_usage_and_waiters(shop: Any, page: Page) -> No
     assert page.rows("llm", "Waiting for quota")[0][:3] == ["2", "'ann'", "2,000"]
 
 
+def test_a_rate_limiter_shows_each_quota_and_its_pauses(shop: Any, page: Page) -> None:
+    llm = shop.rate_limiter("llm", {"requests": (5, 1), "tokens": (9_000, 60)})
+    llm.acquire({"tokens": 8_000}, key=0)
+    llm.pause(3_600)
+    assert page.sheet("llm")["Rate"] == "requests: 5 per 1 s, tokens: 9,000 per 60 s"
+    assert page.rows("llm", "Usage")[0][:2] == ["0", "requests: 0, tokens: 8,000"]
+    assert page.rows("llm", "Paused") == [["all keys", f"{llm.pauses()[0][1]:%F %T} UTC"]]
+
+
 @pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 def test_actors_and_their_messages_are_shown_without_running_their_code(
     shop: Any, page: Page, monkeypatch: pytest.MonkeyPatch

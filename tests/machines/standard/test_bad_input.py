@@ -141,12 +141,24 @@ BAD: dict[str, dict[str, list[tuple[Any, ...]]]] = {
         "answer": [(1,), (1, object()), (-1, None)],
     },
     "rate_limiter": {
-        "acquire": [(0,), (True,), (1.0,), (6,), (1, None), (1, 7), (1, "", 1)],
-        "await_offer": [(), (0,), (1, 0), (1, 1, None)],
-        "estimate": [(), (0, ""), (1, None)],
-        **{key: [(), *((t,) for t in TOKEN)] for key in ("claim", "report", "cancel")},
+        "acquire": [
+            *((-1,), (True,), (1.0,), (6,), ({},), ({"": 1},), ({"other": 1},), ({1: 1},)),
+            *((1, None), (1, True), (1, 7.0), (1, 1 << 64), (1, "", 1)),
+        ],
+        "await_offer": [(), (0,), (1, -1), (1, 1, None)],
+        "estimate": [(), (-1, ""), (1, None)],
+        **{key: [(), *((t,) for t in TOKEN)] for key in ("claim", "collect", "report", "cancel")},
+        "pause": [(), (-1,), ("1",), (float("nan"),), (4e7,), (1, 1.0)],
+        "settle": [
+            *((None, 1), ((1, "", (), (2, 1)), 1), ((1, "", (("", -1),), (2, 1), 0), 1)),
+            *(((1, "", (("", 2),), (2, 1), 0), used) for used in (-1, 1.0, {"other": 1})),
+        ],
         **{
-            key: [(5,), (0, 1), (True, 1), (5, 0), (5, "1"), (5, True), (5, float("nan")), (5, 4e7)]
+            key: [
+                *((5,), (0, 1), (True, 1), (5, 0), (5, "1"), (5, True), (5, float("nan"))),
+                *((5, 4e7), ({},), ({"": (1, 1)},), ({"a": 1},), ({"a": (1, 0)},)),
+                ({"a": (1, 1)}, 1),
+            ]
             for key in ("configure", "resize")
         },
     },

@@ -8,32 +8,13 @@ from typing import Any
 import pytest
 
 from paxos_ray import InvalidArguments
-from paxos_ray.machines import LEVEL, encode_close, encode_pass, encode_raise, value_of
+from paxos_ray.machines import LEVEL, encode_close, encode_raise
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import encode_clock
 from tests.machines.conftest import ScriptedLog
-from tests.machines.shop import Shop
+from tests.machines.standard.limiter_calls import Caller
 
 DAY_MS = 86_400_000
-
-
-class Caller(Shop):
-    """A session that uses the limiter `x`."""
-
-    def change(self, method: str, *arguments: Any) -> Any:
-        return value_of(*self.send(("x", f"rate_limiter.{method}", arguments)))
-
-    def read(self, method: str, *arguments: Any) -> Any:
-        return self.replica.query("x", f"rate_limiter.{method}", arguments)
-
-    def use(self, amount: int, key: str = "") -> None:
-        is_granted, ticket, _ = self.change("acquire", amount, key)
-        assert is_granted
-        self.change("report", ticket)
-
-    def at(self, stamp: int) -> None:
-        self.log.append(encode_pass(), stamp)
-        self.twin()
 
 
 @pytest.fixture
@@ -102,14 +83,15 @@ def test_a_small_request_does_not_overtake_but_another_key_does(ann: Caller) -> 
 def test_a_busy_key_has_few_rows_and_an_idle_key_has_none(ann: Caller, log: ScriptedLog) -> None:
     ann.change("resize", 10_000, 1)
     limiter: Any = ann.replica._objects.standard("x")
+    quota = limiter._quotas[""]
     for log.stamp in range(1_000):
         ann.use(1)
-    assert len(limiter._uses) == 50
+    assert len(quota.uses) == 50
     for number in range(1_500):
         ann.use(1, str(number))
     while ann.replica.due() < 10_000:
         ann.at(ann.replica.due())
-    assert not any((limiter._uses, limiter._by_time, limiter._usage, limiter._requests))
+    assert not any((quota.uses, quota.by_time, quota.usage, limiter._requests))
     assert not limiter._owned._owned
 
 

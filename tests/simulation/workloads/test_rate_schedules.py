@@ -13,4 +13,5 @@ def test_a_few_schedules_keep_the_bound_over_many_periods() -> None:
         assert summary.failure is None, f"seed {seed}: {summary.failure} {summary.detail}"
         tally.add(summary)
     assert tally.deeds["quota is granted"] > tally.schedules * len(KEYS) * RATE
+    assert tally.deeds["a grant is settled"] and tally.deeds["a limiter is paused"]
     assert tally.changes["election"]

@@ -27,6 +27,7 @@ from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, query, since
+from paxos_ray.machines.standard.rate_clock import ClockJump
 from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.argument_kinds import (
     FLAG,
@@ -171,10 +172,10 @@ class LimitMethods(StoreBase):
         """Let these actors' runs start in excess of `max_runs` (rule "awaited runs pass")."""
         self._runs.admit(context, keys)
 
-    def note_clock_jump(self, jump_ms: int, stamp: int) -> None:
+    def note_clock_jump(self, jump: ClockJump) -> None:
         """Notify rates and timers of a wall-clock jump. See `RateClock.after_jump`."""
-        self._permits.clock = self._permits.clock.after_jump(jump_ms, stamp)
-        if jump_ms < 0:
+        self._permits.clock = self._permits.clock.after_jump(jump)
+        if jump.ms < 0:
             self._mail.note_clock_set_back()
 
     def _departed_hosts(self) -> list[str]:

@@ -21,7 +21,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.actors.schema.step_rows import ASK, ASKED, CLAIMED, SAVE, StepOrder
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.standard.rate_clock import RateClock
+from paxos_ray.machines.standard.rate_clock import ClockJump, RateClock
 from tests.machines.actors.methods.played import Run, handled_by
 
 MINUTE = 60_000
@@ -353,11 +353,11 @@ def test_a_permit_that_is_given_again_frees_its_former_limit(group):
 
 
 def test_the_clock_of_rates_forgets_a_setback_after_a_day():
-    assert RateClock().after_jump(-MINUTE, 5) == (0, 0, 0)
-    back = RateClock(7).after_jump(-MINUTE - 1, 5)
+    assert RateClock().after_jump(ClockJump(-MINUTE, 5)) == (0, 0, 0)
+    back = RateClock(7).after_jump(ClockJump(-MINUTE - 1, 5))
     assert back == (7, MINUTE + 1, 5)
-    assert back.after_jump(3 * MINUTE, 86_400_004) == (7 + MINUTE - 1, 0, 5)
-    assert back.after_jump(3 * MINUTE, 86_400_005) == (7 + 2 * MINUTE, 0, 5)
+    assert back.after_jump(ClockJump(3 * MINUTE, 86_400_004)) == (7 + MINUTE - 1, 0, 5)
+    assert back.after_jump(ClockJump(3 * MINUTE, 86_400_005)) == (7 + 2 * MINUTE, 0, 5)
     assert [back.stamp_at(time_ms) for time_ms in (0, 9)] == [0, 2]
 
 

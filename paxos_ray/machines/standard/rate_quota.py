@@ -1,0 +1,131 @@
+"""One quota of a rate limiter: the amounts that count toward its rate, for each key."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from sys import maxsize
+from typing import Any, NamedTuple
+
+from paxos_ray.machines.paging.paged_map import Pages
+from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
+from paxos_ray.machines.standard.rate_clock import row_ms
+from paxos_ray.machines.values.paged_snapshot import Fields, load_rows
+
+
+class Usage(NamedTuple):
+    """One key's total amounts. `counted` includes everything that is offered, claimed or used."""
+
+    counted: int = 0
+    waiting: int = 0
+
+
+class Quota:
+    """At most `rate` for each key in any window of `period_ms`. All times are a `RateClock`'s.
+
+    Only tickets above `after_ticket` count toward it, because it did not exist for the others.
+    """
+
+    __slots__ = ("after_ticket", "by_time", "period_ms", "rate", "usage", "uses")
+
+    def __init__(self, rate: int, period_ms: int, after_ticket: int = 0) -> None:
+        self.rate = rate
+        self.period_ms = period_ms
+        self.after_ticket = after_ticket
+        self.uses: Pages[tuple[str, int], Fields] = Pages()  # `(amount,)` by key and time
+        # The rest are indexes, which snapshots omit.
+        self.usage: Pages[str, Usage] = Pages()
+        self.by_time: Pages[tuple[int, str], None] = Pages()  # the keys of `uses`, reversed
+
+    @property
+    def lifetime_ms(self) -> int:
+        """How long a use counts. Stamps are rounded down, hence the extra millisecond."""
+        return self.period_ms + 1
+
+    def usage_of(self, key: str) -> Usage:
+        """Return a key's totals."""
+        usage: Usage = self.usage.get(key, Usage())
+        return usage
+
+    def free(self, key: str) -> int:
+        """Return how much of a key's rate is neither used nor reserved."""
+        return max(0, self.rate - self.usage_of(key).counted)
+
+    def count(self, key: str, counted: int = 0, waiting: int = 0) -> None:
+        """Add to a key's totals. An idle key takes no space."""
+        before = self.usage_of(key)
+        usage = Usage(before.counted + counted, before.waiting + waiting)
+        if any(usage):
+            self.usage[key] = usage
+        else:
+            self.usage.pop(key, None)
+
+    def use(self, key: str, amount: int, now_ms: int) -> None:
+        """Count an amount for one period, merging the uses just before it into the same row."""
+        start_ms = now_ms - now_ms % row_ms(self.period_ms)
+        for (_, time_ms), _ in list(self.uses.items((key, start_ms), (key, maxsize))):
+            amount += self._remove_use(key, time_ms)
+        self._add_use(key, now_ms, amount)
+
+    def refund(self, key: str, amount: int, claimed_ms: int, now_ms: int) -> None:
+        """Return part of a use that began at `claimed_ms` or later, unless it may have expired.
+
+        Rows do not list their grants, so this takes the amount from the earliest rows that can
+        contain the use. If those contain other uses instead, they expire no later than this one,
+        whose own row then counts for them.
+        """
+        if now_ms >= claimed_ms + self.lifetime_ms:
+            return
+        for (_, time_ms), (used,) in list(self.uses.items((key, claimed_ms), (key, maxsize))):
+            self._remove_use(key, time_ms)
+            if used > amount:
+                self._add_use(key, time_ms, used - amount)
+            amount -= used
+            if amount <= 0:
+                return
+
+    def delay_ms(self, key: str, amount: int, now_ms: int, pause_ms: int) -> int:
+        """Return how long a new request must wait at least, if nothing is granted for a while."""
+        usage = self.usage_of(key)
+        if not usage.waiting + amount:
+            return pause_ms
+        # Each unit of the rate serves one unit of the wait queue per period.
+        periods, unit = divmod(usage.waiting + amount - 1, self.rate)
+        excess = usage.counted + unit + 1 - self.rate
+        delay_ms = 0
+        for (_, time_ms), (used,) in self.uses.items((key, 0), (key, maxsize)):
+            if excess <= 0:
+                break
+            excess -= used
+            delay_ms = max(0, time_ms + self.lifetime_ms - now_ms)
+        if excess > 0:  # the rest has not been reported yet
+            delay_ms = self.lifetime_ms
+        return max(delay_ms, pause_ms) + periods * self.lifetime_ms
+
+    def due(self) -> int | None:
+        """Return the time at which the oldest use stops counting, or None."""
+        return self.by_time.first()[0][0] + self.lifetime_ms if self.by_time else None
+
+    def expire(self, now_ms: int, serve: Callable[[str], None]) -> None:
+        """Remove the uses that are older than the period, and call `serve` with each one's key."""
+        end = now_ms - self.lifetime_ms + 1, ""
+        for (time_ms, key), _ in list(islice(self.by_time.items(None, end), MAX_ENDED_PER_ENTRY)):
+            self._remove_use(key, time_ms)
+            serve(key)
+
+    def load(self, uses: Any) -> None:
+        """Add the `uses` from a snapshot. A malformed snapshot may raise any exception."""
+        for (key, time_ms), (amount,) in load_rows(uses, 1).items():
+            assert type(key) is str
+            self._add_use(key, natural(time_ms), natural(amount))
+
+    def _add_use(self, key: str, time_ms: int, amount: int) -> None:
+        self.uses[key, time_ms] = (amount,)
+        self.by_time[time_ms, key] = None
+        self.count(key, counted=amount)
+
+    def _remove_use(self, key: str, time_ms: int) -> int:
+        amount: int = self.uses.pop((key, time_ms))[0]
+        del self.by_time[time_ms, key]
+        self.count(key, counted=-amount)
+        return amount

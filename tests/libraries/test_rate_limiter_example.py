@@ -1,0 +1,31 @@
+"""The rate limiter's example, which needs Ray Data."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.lean_node import LEAN_PYTHON
+from tests.support.logged_errors import python_path
+
+pytestmark = [pytest.mark.slow, pytest.mark.ray]
+
+ROOT = Path(__file__).parents[2]
+
+
+def test_the_api_rejects_nothing_and_most_of_its_token_quota_is_used():
+    pytest.importorskip("pandas")
+    done = subprocess.run(
+        [*LEAN_PYTHON, str(ROOT / "examples" / "rate_limiter.py")],
+        env={**os.environ, "PYTHONPATH": python_path(ROOT)},
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "killed the leader during the job\n" in done.stdout
+    assert "prompts: 200, rejected: 0\n" in done.stdout
+    share = re.search(r"used (\d+)% of the token quota", done.stdout)
+    assert share is not None and int(share[1]) >= 80, done.stdout
