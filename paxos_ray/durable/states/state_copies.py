@@ -14,10 +14,10 @@ from typing import Any
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.data.values import plain_pickle
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.states.state_extras import stores_extras, without_extras
 from paxos_ray.durable.states.state_forms import as_state
 from paxos_ray.durable.states.state_pickling import (
     attributes_of,
+    without_extras,
 )
 from paxos_ray.machines.errors import (
     CannotSnapshot,
@@ -52,11 +52,10 @@ class StateCopier:
             why = "it is too large" if buffer.is_exceeded else format_error(error)
         else:
             return plain or packed
-        extras = self._code.reducer.extras
-        if buffer.is_exceeded and extras.were_stored and stores_extras.get():
+        if buffer.is_exceeded and self._code.reducer.can_omit_extras():
             with without_extras():
                 packed = self.pack()
-            extras.warn_of_size()
+            self._code.reducer.warn_of_omitted_extras()
             return packed
         why += self._advice()
         raise TooLarge(why) if buffer.is_exceeded else CannotSnapshot(why)

@@ -1,7 +1,7 @@
 """Stores the *extras* that torch, pandas and NumPy omit from their pickles, such as gradients.
 
 The pickles name only those libraries' own functions, so earlier releases load them too. This module
-never imports a library: a state cannot contain its values until the program has imported it.
+is imported only for a value that `may_have_extras`, and it never imports a library itself.
 """
 
 from __future__ import annotations
@@ -9,8 +9,6 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
@@ -24,30 +22,9 @@ _ARRAY: Final = "numpy", "ndarray"
 
 _MAX_DEPTH: Final = 4  # of the containers in an extra attribute, which may form a cycle
 
-stores_extras: ContextVar[bool] = ContextVar("paxos_ray stores extras", default=True)
-
-
-@contextmanager
-def without_extras() -> Iterator[None]:
-    """Omit extras from pickles and digests for the duration of a `with` block."""
-    token = stores_extras.set(False)
-    try:
-        yield
-    finally:
-        stores_extras.reset(token)
-
-
-def may_have_extras(value: Any) -> bool:
-    """Return whether pickle may omit a part of this value, or of another one of its class."""
-    if is_instance(value, *_ARRAY):
-        return type(value) is not sys.modules["numpy"].ndarray
-    return any(is_instance(value, *kind) for kind in (_TENSOR, _OPTIMIZER, _FRAME))
-
 
 def extras_of(value: Any) -> dict[str, Any]:
     """Return the attributes that are stored in addition to a value's own pickle."""
-    if not stores_extras.get():
-        return {}
     if is_instance(value, *_TENSOR):
         return {"grad": value.grad} if _has_gradient(value) and _gradient_fits(value) else {}
     return {name: each for name, each in _omitted_attributes(value).items() if _is_data(each)}
@@ -63,14 +40,14 @@ class ExtrasReducer:
         self.were_stored = False
         """Whether any value so far has had extras."""
 
-    def reduce(self, value: Any) -> tuple[Any, ...] | None:
+    def reduce(self, value: Any, stores_extras: bool) -> tuple[Any, ...] | None:
         """Return a value's reduction, or None for the default."""
         for part, advice in _losses(value):
             self._warn(
                 f"actor state contains a `{type(value).__name__}` that loses {part} when the actor "
                 f"is reloaded. {advice}"
             )
-        extras = extras_of(value)
+        extras = extras_of(value) if stores_extras else {}
         self.were_stored |= bool(extras)
         if is_instance(value, *_TENSOR):
             match value.__reduce_ex__(5):
@@ -83,14 +60,6 @@ class ExtrasReducer:
                 case make, arguments, dict(state), *rest:
                     return make, arguments, extras | state, *rest
         return None
-
-    def warn_of_size(self) -> None:
-        """Warn that a state or an item was pickled `without_extras`."""
-        self._warn(
-            "an actor fits its size limits only without its gradients and the extra attributes of "
-            "its optimizers and data frames, so a reloaded or copied actor will not have them. "
-            "Call backward(), step() and zero_grad() in one method, or raise state_bytes"
-        )
 
     def _shared(self, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
         """Make views of one tensor use the same storage object, so that they load as views.

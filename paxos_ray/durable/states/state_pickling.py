@@ -9,7 +9,9 @@ import itertools
 import sys
 from abc import ABCMeta
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import Enum
 from functools import lru_cache, partial
 from types import CellType, CodeType, FunctionType
@@ -23,7 +25,7 @@ from paxos_ray.durable.code.ray_handles import (
     load_handle,
 )
 from paxos_ray.durable.collections.base import DurableCollection
-from paxos_ray.durable.states.state_extras import extras_of
+from paxos_ray.machines.pickling.array_contents import is_instance
 from paxos_ray.machines.pickling.by_name import named_member
 from paxos_ray.machines.pickling.by_value import Catalogue, Key, count_arguments, reduce_cached
 from paxos_ray.machines.pickling.changed_classes import RowMatcher
@@ -31,6 +33,9 @@ from paxos_ray.machines.pickling.class_loader import ClassLoader, was_sent
 from paxos_ray.machines.pickling.layouts import Layout
 from paxos_ray.machines.pickling.structural_digest import StructureReader, read_with
 from paxos_ray.released_names import keep_names
+
+stores_extras: ContextVar[bool] = ContextVar("paxos_ray stores extras", default=True)
+"""Whether pickles and digests include *extras*, such as gradients. See `state_extras`."""
 
 
 class StateLoader(RowMatcher):
@@ -142,8 +147,29 @@ class _StateReader(StructureReader):
             return b"@%d;" % id(value)
         if type(value) is itertools.count:  # Python 3.14 cannot reduce it
             return b"+" + self.of(count_arguments(value))
-        extras = extras_of(value)
-        return super()._object(value) + (self._state(extras) if extras else b"")
+        if not (may_have_extras(value) and stores_extras.get()):
+            return super()._object(value)
+        from paxos_ray.durable.states.state_extras import extras_of
+
+        return super()._object(value) + self._state(extras_of(value))
+
+
+@contextmanager
+def without_extras() -> Iterator[None]:
+    """Omit extras from pickles and digests for the duration of a `with` block."""
+    token = stores_extras.set(False)
+    try:
+        yield
+    finally:
+        stores_extras.reset(token)
+
+
+def may_have_extras(value: Any) -> bool:
+    """Return whether pickle may omit a part of this value, or of another of its type."""
+    if is_instance(value, "numpy", "ndarray"):
+        return type(value) is not sys.modules["numpy"].ndarray
+    kinds = ("torch", "Tensor"), ("torch.optim", "Optimizer"), ("pandas.core.generic", "NDFrame")
+    return any(is_instance(value, *kind) for kind in kinds)
 
 
 def named_functions(functions: Iterable[FunctionType]) -> dict[Key, FunctionType]:

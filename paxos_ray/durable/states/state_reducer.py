@@ -11,7 +11,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import FunctionType, MappingProxyType, ModuleType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.client.steps import current_step
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
@@ -21,13 +21,14 @@ from paxos_ray.durable.code.shared_values import is_sampled
 from paxos_ray.durable.collections.base import DurableCollection, being_pickled
 from paxos_ray.durable.collections.owner import reduce_in_state
 from paxos_ray.durable.states.loaded_code import LoadedCode
-from paxos_ray.durable.states.state_extras import ExtrasReducer, may_have_extras
 from paxos_ray.durable.states.state_pickling import (
     StateLoader,
     attributes_of,
     finalizer_warning,
     has_finalizer,
     intercepts_attributes,
+    may_have_extras,
+    stores_extras,
 )
 from paxos_ray.machines.pickling.array_contents import is_instance
 from paxos_ray.machines.pickling.by_value import count_arguments, pack, resolve
@@ -37,6 +38,9 @@ from paxos_ray.machines.pickling.database_rows import is_model
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS
+
+if TYPE_CHECKING:
+    from paxos_ray.durable.states.state_extras import ExtrasReducer
 
 _VIEWS: Final[dict[type, Callable[[Any], Any]]] = {
     MappingProxyType: MappingProxyType,
@@ -74,7 +78,7 @@ class StateReducer:
         self._warn = warn
         self._ordinary: set[type] = set()
         self._with_extras: set[type] = set()
-        self.extras = ExtrasReducer(warn)
+        self._extras: ExtrasReducer | None = None
         self._stored = Counter[type]()  # how often each sampled class was stored
         self._steps_with_rows: set[str] = set()
         self.needs_loader = False
@@ -94,8 +98,9 @@ class StateReducer:
         cls = type(value)
         if cls in self._ordinary:
             return None
-        if cls in self._with_extras:
-            return self.extras.reduce(value) if is_item or being_pickled.get() else None
+        if self._extras is not None and cls in self._with_extras:
+            is_state = is_item or being_pickled.get()
+            return self._extras.reduce(value, stores_extras.get()) if is_state else None
         if cls is itertools.count:
             return cls, count_arguments(value)
         if issubclass(cls, DurableCollection):
@@ -122,11 +127,26 @@ class StateReducer:
         elif is_model(cls):
             self.warn_of_row(cls)
         elif may_have_extras(value):
+            from paxos_ray.durable.states.state_extras import ExtrasReducer
+
+            self._extras = self._extras or ExtrasReducer(self._warn)
             self._with_extras.add(cls)
             return self.reduce(value, is_item)
         else:
             self._ordinary.add(cls)
         return None
+
+    def can_omit_extras(self) -> bool:
+        """Return whether a state or item might be smaller if it were pickled `without_extras`."""
+        return self._extras is not None and self._extras.were_stored and stores_extras.get()
+
+    def warn_of_omitted_extras(self) -> None:
+        """Warn that a state or an item was pickled `without_extras`."""
+        self._warn(
+            "an actor fits its size limits only without its gradients and the extra attributes of "
+            "its optimizers and data frames, so a reloaded or copied actor will not have them. "
+            "Call backward(), step() and zero_grad() in one method, or raise state_bytes"
+        )
 
     def warn_of_row(self, model: type) -> None:
         """Warn if the database row being pickled is part of a step's result or checkpoint."""

@@ -21,8 +21,7 @@ from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.state import limits
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.states.item_pickling import ItemPickler
-from paxos_ray.durable.states.state_extras import stores_extras, without_extras
-from paxos_ray.durable.states.state_pickling import attributes_of
+from paxos_ray.durable.states.state_pickling import attributes_of, without_extras
 from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, TooLarge, island_full
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 
@@ -142,7 +141,7 @@ class StateWriter:
                 if not (is_indivisible and changed):
                     raise limits.too_many_changes(size)
         except TooLarge:
-            if not (self._class.reducer.extras.were_stored and stores_extras.get()):
+            if not self._class.reducer.can_omit_extras():
                 raise
             return self._without_extras(
                 instance, partial(self.outcome, turn, instance, context, reply, before)
@@ -158,7 +157,7 @@ class StateWriter:
         with without_extras():
             outcome = build()
         instance.state = in_memory  # so that the next turn does not seem to have added the extras
-        self._class.reducer.extras.warn_of_size()
+        self._class.reducer.warn_of_omitted_extras()
         return outcome
 
     def _discard_extras(self, query: Turn, instance: Instance, before: list[ItemChanges]) -> None:
