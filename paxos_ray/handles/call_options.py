@@ -20,6 +20,10 @@ from paxos_ray.machines.values.checks import Duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_RAY_ADVICE = {
+    "num_returns": ". A call has a single response, so unpack its result: `a, b = actor.method()`"
+}
+
 
 class CallOptions(TypedDict, total=False):
     """The keywords documented in `Method.options`. Passing None is the same as omitting one."""
@@ -52,7 +56,7 @@ def with_keywords(declared: type) -> Callable[[F], F]:
                 if name not in keywords:
                     raise TypeError(
                         f"{method.__qualname__}() got an unexpected keyword argument {name!r}. "
-                        f"It takes {', '.join(keywords)}"
+                        f"It takes {', '.join(keywords)}{_RAY_ADVICE.get(name, '')}"
                     )
             return method(self, **options)
 

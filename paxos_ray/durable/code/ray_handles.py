@@ -23,6 +23,11 @@ from paxos_ray.wire.ray_versions import uses_private_ray
 HANDLE_LOADER: Final[Key] = ("ray._private.serialization", "_actor_handle_deserializer")
 """The function that is called to unpickle a handle."""
 
+OWN_HANDLE_ADVICE: Final = (
+    "ray.get_runtime_context().current_actor is the host's Ray actor, if any. A durable actor's "
+    "own handle is context().actors[context().key]. To call itself later, it uses `method.send`"
+)
+
 HANDLE_ADVICE: Final = (
     "Such a handle works only as long as its actor and its cluster. Create the actor, or find it "
     "with ray.get_actor, in a method that is marked with @paxos_ray.transient"

@@ -17,6 +17,7 @@ from paxos_ray.durable.code.early_variables import early_variable_warnings
 from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.late_imports import second_copy_warnings
 from paxos_ray.durable.code.migrations import GivenMigrations
+from paxos_ray.durable.code.ray_features import ray_feature_warnings
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.code.shared_values import mutable_value_warnings
 from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code
@@ -107,15 +108,9 @@ def warn_of_fields(name: str, cls: type) -> None:
         _log(name, [warning])
 
 
-def warn_of_shutdown_hook(name: str, cls: type) -> None:
-    """Warn if a class relies on the hook that Ray calls before an actor's process exits."""
-    if hasattr(cls, "__ray_shutdown__"):
-        warning = (
-            f"`{cls.__qualname__}.__ray_shutdown__` is never called, because a durable actor has "
-            "no process of its own. Subprocesses and other resources that it would release will "
-            "leak. Release them in the method or step that acquires them"
-        )
-        _log(name, [warning])
+def warn_of_shutdown_hook(name: str, given: Any) -> None:
+    """Warn if a class relies on features of Ray actors. `given` may have `@ray.remote` options."""
+    _log(name, ray_feature_warnings(given))
 
 
 def _is_mentioned(name: str, functions: Iterable[Any]) -> bool:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from traceback import walk_tb
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final
 
+from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE, is_ray_handle
 from paxos_ray.durable.data.protocol import encode_failure
 from paxos_ray.durable.data.values import MESSAGE_BYTES
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
@@ -133,11 +135,25 @@ def for_user(error: BaseException, actor: Any, exit_advice: str = _EXIT_ADVICE) 
         error.add_note(_GLOBALS_NOTE)
     if type(error) is AttributeError and actor is not None and error.obj is actor:
         error.add_note(_ATTRIBUTE_NOTE)
+    if _is_from_current_actor(error):
+        error.add_note(f"{OWN_HANDLE_ADVICE}.")
     if is_from_foreign_loop(error):
         with suppress(Exception):  # a user-defined exception may reject notes
             if _LOOP_NOTE not in getattr(error, "__notes__", ()):
                 error.add_note(_LOOP_NOTE)
     return explain_exit(error, exit_advice).with_traceback(trace)
+
+
+def _is_from_current_actor(error: BaseException) -> bool:
+    """Return whether a method mistook Ray's `current_actor` for its own handle."""
+    if type(error) is AttributeError and is_ray_handle(type(error.obj)):
+        with suppress(Exception):  # Ray raises outside of an actor
+            ray = sys.modules["ray"]
+            return bool(
+                ray.is_initialized() and error.obj == ray.get_runtime_context().current_actor
+            )
+    names = (frame.f_code.co_qualname for frame, _ in walk_tb(error.__traceback__))
+    return type(error) is RuntimeError and "RuntimeContext.current_actor" in names
 
 
 def is_from_foreign_loop(error: BaseException) -> bool:

@@ -1,0 +1,99 @@
+"""Finds the features of Ray actors that a class relies on, but that durable actors lack."""
+
+from __future__ import annotations
+
+import asyncio
+import dis
+import inspect
+from collections.abc import Iterator
+from itertools import pairwise, permutations
+from types import FunctionType
+from typing import Any, Final
+
+from paxos_ray.durable.code.class_survey import methods_in
+from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE
+from paxos_ray.machines.classes.decorators import is_workflow
+from paxos_ray.machines.pickling.bytecode import nested_code
+
+_PRIMITIVES: Final = "Event", "Condition", "Queue", "LifoQueue", "PriorityQueue"
+_WAITS: Final = "wait", "wait_for", "get"
+_WAKES: Final = "set", "notify", "notify_all", "put", "put_nowait"
+
+_INTERLEAVING_ADVICE: Final = (
+    "a durable actor's methods do not interleave, so one that waits for another hangs. Make the "
+    "waiting method a workflow that awaits context().receive(...), and signal its run. To read "
+    "from a busy actor, use @paxos_ray.query(waits=False)"
+)
+
+
+def ray_feature_warnings(given: Any) -> Iterator[str]:
+    """Yield the warnings for a class, which may be marked with `@ray.remote`."""
+    cls, _ = unwrap(given)
+    name = cls.__qualname__
+    if hasattr(cls, "__ray_shutdown__"):
+        yield (
+            f"`{name}.__ray_shutdown__` is never called, because a durable actor has no process of "
+            "its own. Subprocesses and other resources that it would release will leak. Release "
+            "them in the method or step that acquires them"
+        )
+    options = getattr(given, "_default_options", {}) if given is not cls else {}
+    if (options.get("max_concurrency") or 1) > 1 or options.get("concurrency_groups"):
+        option = "concurrency_groups" if options.get("concurrency_groups") else "max_concurrency"
+        yield f"{option} of `{name}` is ignored: {_INTERLEAVING_ADVICE}"
+    functions = {each.__name__: each for base in cls.__mro__[::-1] for each in methods_in(base)}
+    for waiter, attribute, waker in _waits_between(cls, functions):
+        wait = f"`{name}.{waiter}` waits on `self.{attribute}` for `{waker}`"
+        yield f"{wait}, but {_INTERLEAVING_ADVICE}"
+    for method, function in functions.items():
+        if {"get_runtime_context", "current_actor"} <= set(_names_in(function)):
+            yield f"`{name}.{method}` uses Ray's current_actor. {OWN_HANDLE_ADVICE}"
+        count = getattr(inspect.getattr_static(cls, method, None), "__ray_num_returns__", None)
+        if type(count) is int and count > 1:
+            yield (
+                f"`{name}.{method}` has num_returns={count}, but a call has a single response. "
+                f"Unpack its result instead, as in `a, b = actor.{method}()`"
+            )
+
+
+def _waits_between(cls: type, functions: dict[str, FunctionType]) -> Iterator[tuple[str, str, str]]:
+    """Yield each method that waits on an asyncio primitive, its attribute, and who wakes it.
+
+    Private methods may run as tasks within one turn, and workflows have their own rules.
+    """
+    attributes = sorted({name for each in functions.values() for name in _primitives_set_by(each)})
+    calls = {
+        method: set(pairwise(_names_in(function)))
+        for method, function in functions.items()
+        if attributes and method[0] != "_"
+        if not is_workflow(inspect.getattr_static(cls, method, function))
+    }
+    for attribute in attributes:
+        for waiter, waker in permutations(calls, 2):
+            waits = any((attribute, verb) in calls[waiter] for verb in _WAITS)
+            if waits and any((attribute, verb) in calls[waker] for verb in _WAKES):
+                yield waiter, attribute, waker
+                break
+
+
+def _primitives_set_by(function: FunctionType) -> Iterator[str]:
+    """Yield the attributes that a function sets as in `self.ready = asyncio.Event()`."""
+    primitives = [getattr(asyncio, name) for name in _PRIMITIVES]
+    is_primitive = False
+    for before, instruction in pairwise(dis.get_instructions(function)):
+        name = instruction.argval
+        if instruction.opname.startswith("STORE_"):
+            if is_primitive and instruction.opname == "STORE_ATTR":
+                yield name
+            is_primitive = False
+        elif type(name) is str and name in _PRIMITIVES:
+            is_imported = any(function.__globals__.get(name) is each for each in primitives)
+            is_primitive |= is_imported or before.argval == "asyncio"
+
+
+def _names_in(function: FunctionType) -> Iterator[str]:
+    """Yield the global and attribute names that a function uses, in order."""
+    for block in nested_code(function.__code__):
+        yield from (
+            each.argval for each in dis.get_instructions(block) if each.opcode in dis.hasname
+        )
