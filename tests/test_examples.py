@@ -138,6 +138,12 @@ def test_transfers() -> None:
     assert re.search(r"^all \d{3} transfers arrived exactly once: True$", out, re.MULTILINE), out
 
 
+def test_pubsub() -> None:
+    out = run("pubsub.py")
+    assert "ann received all 100, once each and in order: True\n" in out
+    assert "bob received only the first 50: True\n" in out
+
+
 def test_bank() -> None:
     out = run("bank.py")
     assert "total balance after the crashes: 6000\n" in out

@@ -27,7 +27,7 @@ DOCS = ROOT / "docs"
 ON_AN_ISLAND = (
     *("actors", "async", "classes", "collections", "workflows", "determinism", "objects"),
     *("many-runs", "ray-steps", "reads", "sessions", "streams", "tenants", "types"),
-    *("failures", "new-code", "erasing", "several-islands"),
+    *("failures", "new-code", "erasing", "several-islands", "porting"),
 )
 
 
