@@ -57,6 +57,8 @@ class Method(NamedTuple):
 
 _WRITTEN_ARGUMENTS = {
     "map.transaction": lambda number: ([], [("increment", f"text {number}")]),
+    "rate_limiter.configure": lambda number: (number + 1, HOUR_S),
+    "rate_limiter.resize": lambda number: (number + 1, HOUR_S),
     # These would otherwise set what is already there.
     "map.compare_and_set": lambda number: (f"text {number}", number + 1, "new"),
     "counter.compare_and_set": lambda number: (3, 10 + number),

@@ -174,6 +174,8 @@ async def play(style, handle, calls):
             latest[name] = await style.call(getattr(handle, name), *arguments, **dict(keywords))
         except paxos_ray.MachineError as error:
             latest[name] = Raised(type(error))
+        if name == "pauses":  # their ends depend on the clock
+            latest[name] = [key for key, _ in latest[name]]
         results.append(latest[name])
     return results
 

@@ -379,6 +379,9 @@ class LimiterQuota(Use):
     def allow(self, handle):
         handle.resize(100, DAY_S)
 
+    def check(self, handle, number, result):
+        assert isinstance(result, paxos_ray.RateGrant)
+
     def effects(self, handle):
         return sum(counted for _, counted, _ in handle.usage()) - 1
 
