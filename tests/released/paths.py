@@ -10,6 +10,7 @@ import subprocess
 import sys
 import sysconfig
 from collections.abc import Callable
+from pathlib import Path
 from tempfile import TemporaryDirectory
 
 NEUTRAL = "/tmp/released-"
@@ -21,6 +22,9 @@ def run_neutrally(main: Callable[[], None]) -> None:
     libraries, and make their temporary files, in a directory that begins with `NEUTRAL`."""
     if os.environ.get("TMPDIR", "").startswith(NEUTRAL):
         main()
+        # The `.gitignore` of a copied island would keep its files out of the commit.
+        for mark in Path(__file__).parent.rglob(".stored"):
+            mark.with_name(".gitignore").unlink(missing_ok=True)
         return
     parent, prefix = os.path.split(NEUTRAL)
     with TemporaryDirectory(dir=parent, prefix=prefix, ignore_cleanup_errors=True) as folder:
