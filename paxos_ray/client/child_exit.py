@@ -3,7 +3,8 @@
 A forked `multiprocessing` child runs its finalizers, shuts down its thread pools, joins its threads
 and calls `os._exit`. Its sessions must outlast those threads, but a finalizer that joined them
 would hang on an idle pool. The finalizer therefore leaves the work to one more thread, which Python
-joins like the others.
+joins like the others. The program's own threads must not wait for that one, so it poses as a
+daemon.
 
 A child in Celery's prefork pool sends a signal and calls `os._exit`, without joining its threads.
 """
@@ -16,6 +17,8 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
+from typing_extensions import override
+
 from paxos_ray.client import program_end
 
 _THREAD_NAME = "paxos_ray child exit"
@@ -27,10 +30,27 @@ end_hooks: list[Callable[[], None]] = []
 """Functions that end sessions. They run after `program_end.begin`, if no threads remain."""
 
 _exit_threads: dict[int, threading.Thread] = {}  # by process ID, since a fork inherits them
+_connected_pids: set[int] = set()
+
+
+class _ExitThread(threading.Thread):
+    """A thread that Python joins at exit, but that a program's `join` does not wait for."""
+
+    is_started = False
+
+    @property
+    @override
+    def daemon(self) -> bool:  # type: ignore[override]  # nobody assigns to it
+        return self.is_started  # Python reads this while the thread starts
+
+    @override
+    def join(self, timeout: float | None = None) -> None:
+        pass
 
 
 def prepare() -> None:
     """Arrange for the hooks to run if this process is such a child. Call this on connecting."""
+    _connected_pids.add(os.getpid())
     if (signals := sys.modules.get("celery.signals")) is not None:
         signals.worker_process_shutdown.connect(_run_hooks)
     if "multiprocessing.util" in sys.modules:
@@ -52,6 +72,8 @@ def _add_finalizer(_: object = None) -> None:
 
     if parent_process() is None or get_start_method(allow_none=True) == "spawn":
         return  # the exit handlers will run
+    if os.getpid() not in _connected_pids:  # only its parent has connected so far
+        return
     util.Finalize(None, _finalize, exitpriority=-1)
     if util.is_exiting():  # the finalizers may have run already
         _start_exit_thread()
@@ -66,9 +88,10 @@ def _finalize() -> None:
 
 
 def _start_exit_thread() -> None:
-    thread = threading.Thread(target=_outlast_program, name=_THREAD_NAME, daemon=False)
+    thread = _ExitThread(target=_outlast_program, name=_THREAD_NAME, daemon=False)
     if _exit_threads.setdefault(os.getpid(), thread) is thread:
         thread.start()
+        thread.is_started = True
 
 
 def _outlast_program() -> None:

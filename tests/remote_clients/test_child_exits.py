@@ -77,3 +77,58 @@ def test_the_exit_handlers_of_a_spawned_child_still_have_its_session(served):
             multiprocessing.get_context("spawn").Process(target=target).start()
     """)
     assert "released" in served.notes
+
+
+@pytest.mark.parametrize(
+    "joining",
+    [
+        "for thread in others(): thread.join()",
+        "while threads := others(): threads[0].join()",
+    ],
+    ids=["once", "until none is left"],
+)
+def test_a_thread_of_a_forked_child_can_join_all_others(served, joining):
+    served.finish(f"""
+        import multiprocessing, threading
+        lock = paxos_ray.attach("shop", **PLACE).lock({joining!r})
+
+        def others():
+            own = threading.current_thread(), threading.main_thread()
+            return [each for each in threading.enumerate() if not each.daemon and each not in own]
+
+        def supervise(token):
+            threading.main_thread().join()
+            {joining}
+            time.sleep(0.5)  # long enough for a premature end of the session
+            lock.renew(token)
+            note({joining!r})
+
+        def target():
+            threading.Thread(target=supervise, args=[lock.acquire()]).start()
+
+        if __name__ == "__main__":
+            child = multiprocessing.get_context("fork").Process(target=target, daemon=True)
+            child.start()
+            child.join({SOON_S / 2})
+            assert child.exitcode == 0
+            lock.acquire(timeout_s=20)  # less than `session_ms`
+    """)
+    assert joining in served.notes
+
+
+def test_a_forked_child_that_never_connects_gets_no_extra_thread(served):
+    served.finish(f"""
+        import multiprocessing.pool, threading
+        paxos_ray.attach("shop", **PLACE).objects()
+
+        def supervise():
+            threading.main_thread().join()
+            note(f"{{threading.active_count()}} threads")
+
+        if __name__ == "__main__":
+            target = lambda: threading.Thread(target=supervise).start()
+            child = multiprocessing.get_context("fork").Process(target=target, daemon=True)
+            child.start()
+            child.join({SOON_S / 2})
+    """)
+    assert "2 threads" in served.notes
