@@ -6,6 +6,7 @@ secret, and still work after the island is restored under a different name.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
@@ -37,6 +38,33 @@ class IslandClient:
 
     island_id: IslandId
     """Identifies the island. Compare this instead of the name."""
+
+
+gateway_checks: dict[IslandId, Callable[[IslandId], Any]] = {}
+"""For each attached gateway, a function that returns its client if it serves the given island."""
+
+own_gateways: dict[IslandId, dict[IslandId, Any]] = {}
+"""The clients that those functions have returned, by island and gateway."""
+
+
+class OwnIslands(dict[IslandId, bool]):
+    """Tells whether an ID refers to the island `own`, on which this process runs actors.
+
+    A worker may share a module with its web servers, and so call its own island through a gateway.
+    Such handles keep their ID and their connection, but follow the rules for the own island. This
+    is a dict so that the usual case costs no call. A lookup may briefly await a gateway's greeting.
+    """
+
+    def __init__(self, own: IslandId) -> None:
+        super().__init__({own: True})
+        self._own = own
+
+    def __missing__(self, island: IslandId) -> bool:
+        check = gateway_checks.get(island) if island.name == self._own.name else None
+        client = None if check is None else check(self._own)
+        if client is not None:
+            own_gateways.setdefault(self._own, {})[island] = client
+        return client is not None
 
 
 def is_same_island(one: IslandClient, other: IslandClient) -> bool:

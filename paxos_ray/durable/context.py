@@ -83,6 +83,7 @@ class ActorGroup(Protocol):
     id: str
     island: HostIsland
     island_id: IslandId
+    is_own: Mapping[IslandId, bool]
     functions: Mapping[str, Callable[..., Any]]
     max_waiting: int
     application: Application | None
@@ -461,7 +462,7 @@ class ActorContext(CallingContext):
 
     def _is_of(self, island: IslandId, actor: ActorName | None) -> bool:
         own_name = self._group.name, self._invocation.actor_key
-        return island == self._group.island_id and actor == own_name
+        return actor == own_name and self._group.is_own[island]
 
     def _is_erased(self) -> bool:
         return self._invocation.is_erased
@@ -478,7 +479,7 @@ class ActorContext(CallingContext):
         return bool(method) and self._is_of(island, actor) and method in handlers
 
     def _may_send_to(self, island: IslandId) -> bool:
-        return island == self._group.island_id
+        return self._group.is_own[island]
 
     def _check_message(self, message: Message) -> None:
         self._check_open()
@@ -572,7 +573,7 @@ class ActorContext(CallingContext):
                     f"{invocation.method} is a query with waits=False, so it can only call such "
                     "queries of other actors"
                 )
-        if island != self._group.island_id:
+        if not self._group.is_own[island]:
             return None
         own_name = self._group.name, invocation.actor_key
         # The actor is free again, so the call would run instead of being rejected as circular.
@@ -591,7 +592,7 @@ class ActorContext(CallingContext):
         return Awaited(self._invocation.id, targets)
 
     def _note_wait(self, island: IslandId, target: ActorName, wait: Future[Any]) -> None:
-        if island == self._group.island_id and not self._is_of(island, target):
+        if self._group.is_own[island] and not self._is_of(island, target):
             self._waits[wait] = target
             wait.add_done_callback(self._waits.pop)
 

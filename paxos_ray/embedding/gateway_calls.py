@@ -40,6 +40,8 @@ class GatewayWelcome(NamedTuple):
     follows_stop: bool = False
     worker_pid: int = 0
     worker_command: str = ""
+    ray_session: str = ""
+    """The unique name of the running Ray cluster, for an island on Ray. Added in 0.18."""
 
     @classmethod
     def parse(cls, fields: dict[str, Any]) -> GatewayWelcome:

@@ -48,13 +48,13 @@ class RemoteSessions:
         still_open = self._open_sessions()
         self.of_commands = frozenset(ownership.predecessor.sessions)
         self._of_clients, self._workers = read_clients(ownership.directory)
-        self._id = os.urandom(8).hex()
+        self.worker_id = os.urandom(8).hex()
         self._record(self.of_commands & still_open, self._of_clients & still_open)
 
     def record_worker(self) -> tuple[str, ...]:
         """Add this worker to the folder's history and return the history as it is on disk."""
-        if self._id not in self._workers:
-            workers = (*self._workers, self._id)[-_MAX_WORKERS:]
+        if self.worker_id not in self._workers:
+            workers = (*self._workers, self.worker_id)[-_MAX_WORKERS:]
             with suppress(OSError):
                 self._write(ClientRecord(self._of_clients, workers))
                 self._workers = workers

@@ -78,6 +78,7 @@ class RunningIsland:
             self.server = EmbeddedServer(self.thread, self.thread.started.result())
             self.thread.before_close.callback(self._close_server)
             commands = CommandServer(self.ownership, self.server, self.stop)
+            self.worker_id = commands.sessions.worker_id
             self._take_over()
             self.hosts = EmbeddedHosts(self.server, self.new_client)
             self.client = self.new_client()

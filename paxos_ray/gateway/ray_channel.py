@@ -19,6 +19,7 @@ from paxos_ray.gateway.upstream import Channel
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.retry import Deadline, spawn
+from paxos_ray.transport.ray_internals import session_name
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call, Receiver, Routes
 from paxos_ray.wire.errors import InvalidArgument
@@ -38,7 +39,9 @@ class RayChannel(Channel):
 
     def __init__(self, link: Link) -> None:
         credentials = link.credentials
-        self.welcome = GatewayWelcome(credentials.root, credentials.secret, PYTHON)
+        self.welcome = GatewayWelcome(
+            credentials.root, credentials.secret, PYTHON, ray_session=session_name()
+        )
         self.closed = asyncio.get_running_loop().create_future()
         self.ended: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
         """Done with the reason once the island has been shut down or replaced."""

@@ -13,6 +13,7 @@ from typing_extensions import override
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.outages import Outage, has_given_up, outages
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.descriptions import about_query, note_about
@@ -103,6 +104,10 @@ class AttachedProxy(IslandProxy):
 
     def check_new_worker(self) -> None:
         """If a new worker has just started, wait to learn whether it runs the same island."""
+
+    def serves(self, own: IslandId) -> bool:
+        """Return whether this is a gateway of `own`, an island whose actors run in this process."""
+        return False
 
     def end_session(self) -> None:
         """End the client's session as the program exits, unless disconnecting does that."""

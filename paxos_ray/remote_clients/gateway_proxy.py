@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pickle
 import random
 import socket
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
+from math import inf
 from typing import Any, NamedTuple
 
 from typing_extensions import override
@@ -16,7 +19,9 @@ from typing_extensions import override
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.forks import delaying_forks
+from paxos_ray.client.home import IslandId
 from paxos_ray.client.interfaces import CallFailed
+from paxos_ray.durable.runtime.ray_parent import is_ray_connected
 from paxos_ray.embedding.command_calls import ATTACH, CALL, ClientWelcome, Request
 from paxos_ray.embedding.gateway_calls import GatewayWelcome, lane_of
 from paxos_ray.embedding.owner_finder import introduce
@@ -27,7 +32,7 @@ from paxos_ray.lines.tls import Trust
 from paxos_ray.local.server import Done
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.pickling.other_pythons import other_pythons
-from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target
+from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target, log, outage_timeouts_s
 from paxos_ray.remote_clients.gateway_client import GatewayClient
 from paxos_ray.remote_clients.gateway_link import GatewayLink, GatewayValueStores
 from paxos_ray.remote_clients.island_proxy import on_response
@@ -49,7 +54,15 @@ RETRY_DELAYS_S = 0.05, 0.5
 REJECTION_S = 5.0
 """How long calls fail after a first connection was rejected, before handles try again."""
 
+GREETING_TIMEOUT_S = 5.0
+"""How long a durable actor waits to learn whether a gateway serves its own island."""
+
 _END_SESSION_TIMEOUT_S = 1.0
+
+_NO_GREETING = (
+    "the gateway at %s is not responding, so it counts as another island until it does. To reach "
+    "their own island without a gateway, durable actors can use context().island"
+)
 
 
 class _Candidate(NamedTuple):
@@ -75,6 +88,8 @@ class GatewayProxy(AttachedProxy):
         self._random = random.Random()  # the program may have seeded the global one
         self._last_used: _Candidate | None = None
         self._rejection = Deadline(None)
+        self._welcome: GatewayWelcome | None = None  # the latest
+        self._is_greeted = threading.Event()  # also set when waiting for that is futile
         super().__init__(target, unpickle)
         self.value_stores = GatewayValueStores(self)
 
@@ -87,6 +102,39 @@ class GatewayProxy(AttachedProxy):
     def end_session(self) -> None:
         if self._line is not None:
             self.client.leave_session(_END_SESSION_TIMEOUT_S)
+
+    def serves(self, own: IslandId) -> bool:
+        """Return whether the gateway serves `own`, an island whose actors run in this process."""
+        # The gateway needs a moment to find a worker that has restarted within this process.
+        is_unknown = self._welcome is None or self._welcome.worker_pid == os.getpid()
+        may_block = asyncio._get_running_loop() is not self._loop  # noqa: SLF001 - it does not raise
+        if is_unknown and may_block and not self._shows(own):
+            limit_s = min(GREETING_TIMEOUT_S, outage_timeouts_s.get(self._target, inf))
+            if not self._is_greeted.wait(limit_s):
+                self._is_greeted.set()
+                log.warning(_NO_GREETING, self._target.location)
+        return self._shows(own)
+
+    def _shows(self, own: IslandId) -> bool:
+        """Return whether the latest welcome came from the running worker or cluster of `own`."""
+        if (welcome := self._welcome) is None:
+            return False
+        if own.location:
+            from paxos_ray.embedding.running import live_islands
+
+            workers = (each for each in live_islands.copy() if each.has_started)
+            ids = [each.worker_id for each in workers if each.client.island_id == own]
+            return bool(welcome.history) and welcome.history[-1] in ids
+        if not (welcome.ray_session and is_ray_connected()):
+            return False
+        from paxos_ray.transport.ray_internals import session_name
+
+        return welcome.ray_session == session_name()
+
+    @override
+    def fail(self, error: Exception) -> None:
+        super().fail(error)
+        self._is_greeted.set()
 
     # -- in the event loop --------------------------------------------------------------------
 
@@ -116,6 +164,12 @@ class GatewayProxy(AttachedProxy):
             self._rejection = Deadline(REJECTION_S)
             raise rejection
         return f"no gateway is serving island {self.name!r} ({'; '.join(problems)})"
+
+    @override
+    def _forget_owner(self) -> None:
+        super()._forget_owner()
+        if self.running:
+            self._is_greeted.clear()
 
     @override
     async def _wait_to_retry(self) -> None:
@@ -164,6 +218,8 @@ class GatewayProxy(AttachedProxy):
             on_failure.pop_all()
         if welcome.python != PYTHON:
             other_pythons.add(welcome.python)
+        self._welcome = welcome
+        self._is_greeted.set()
         self._last_used = candidate
         self._backoff.reset()
         line.on_heartbeat = self._note_silence

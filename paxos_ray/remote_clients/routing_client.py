@@ -9,18 +9,19 @@ from __future__ import annotations
 import atexit
 import threading
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, cast
 
 from typing_extensions import override
 
 from paxos_ray.client import child_exit, program_end
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import IslandClient, IslandId, home, home_client
+from paxos_ray.client.home import IslandClient, IslandId, gateway_checks, home, home_client
 from paxos_ray.embedding.green_threads import reject_gevent
 from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.island.island import embedded_islands
 from paxos_ray.local.stand_ins import DEFAULT_NAME, stand_in_for, test_islands
-from paxos_ray.machines.classes.running_method import refuse_nested_call
+from paxos_ray.machines.classes.running_method import outside_workflow, refuse_nested_call
 from paxos_ray.released_names import keep_names
 from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target, outage_timeouts_s
 from paxos_ray.remote_clients.folder_proxy import FolderProxy
@@ -52,6 +53,8 @@ class RoutingClient(IslandClient):
         self._proxy: AttachedProxy | None = None
         self._test_client: Client | None = None
         self._embedded: tuple[object, Client | None] = None, None
+        if is_gateway(target.location):
+            gateway_checks[IslandId(target.name, target.location)] = self._client_if_serving
 
     @property
     @override
@@ -89,6 +92,10 @@ class RoutingClient(IslandClient):
             proxy = self._connect()
         return proxy.client
 
+    def _client_if_serving(self, own: IslandId) -> Client | None:
+        client = self._current()
+        return client if self._proxy is not None and self._proxy.serves(own) else None
+
     def _local_client(self) -> Client | None:
         own = self._embedded_client() if embedded_islands else None
         if test_islands:
@@ -111,14 +118,15 @@ class RoutingClient(IslandClient):
         return None if client is None or client.closed else client
 
     def _connect(self) -> AttachedProxy:
-        refuse_nested_call(self.island)
+        with outside_workflow():  # it may send messages to its own island through a gateway
+            refuse_nested_call(self.island)
         reject_gevent("attach")  # gunicorn patches its workers after --preload
         with _lock:
             if not _proxies:
                 child_exit.prepare()
             proxy = _proxies.get(self.target)
             if proxy is None or not proxy.running:
-                proxy = _proxies[self.target] = _new_proxy(self.target)
+                proxy = _proxies[self.target] = Context().run(_new_proxy, self.target)
             self._proxy = proxy
         return proxy
 

@@ -125,6 +125,16 @@ def ray_client_id() -> str | None:
     return None if worker is None else str(worker._client_id)  # noqa: SLF001
 
 
+@uses_private_ray("recognize its own island behind a gateway", str)
+def session_name() -> str:
+    """Return the unique name of the running cluster, or "" without a direct connection.
+
+    Only recent releases of Ray have `get_session_name`, which returns the same.
+    """
+    node = ray._private.worker.global_worker.node  # noqa: SLF001
+    return "" if node is None else str(node.session_name)
+
+
 # -- actors and processes ---------------------------------------------------------------------
 
 

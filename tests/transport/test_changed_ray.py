@@ -60,6 +60,7 @@ def call(function, arguments):
         ("has_ray_client", [], False),
         ("has_default_ray_client", [], True),
         ("ray_client_id", [], None),
+        ("session_name", [], ""),
         ("actor_id", [Handle()], ID),
         ("actor_id", [SimpleNamespace(actor=Handle())], ID),
         ("is_known_actor", [Handle()], True),

@@ -23,7 +23,7 @@ from threading import get_ident
 from typing import Any
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.home import HomeClientScope
+from paxos_ray.client.home import HomeClientScope, IslandId, OwnIslands
 from paxos_ray.client.repeats import Repeat, repeats
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
@@ -155,6 +155,7 @@ class Runner:
 
         self.island = HostIsland(client)
         self.island_id = client.island_id
+        self.is_own: Mapping[IslandId, bool] = OwnIslands(client.island_id)
         self.states = StateWriter(client, self.code, deployment, full, self.warn)
         self.loops = ActorLoops(self.code, self.package, self._notices)
         self.pending_migrations = PendingMigrations(deployment["cache_bytes"] // CACHE_SHARE)

@@ -32,12 +32,12 @@ class ContextOfRun(ActorContext):
             self._group.warn(text)
 
     def _holder_on(self, island: IslandId) -> str:
-        if not self._is_holder or island != self._group.island_id:
+        if not self._is_holder or not self._group.is_own[island]:
             return ""
         return holder_of_run(self._group.id, self._invocation.actor_key, self.run_id)
 
     def _parent_on(self, island: IslandId) -> Parent | None:
-        if island != self._group.island_id:
+        if not self._group.is_own[island]:
             return None
         return Parent(self._group.name, self._invocation.actor_key, self.run_id, self._is_cleanup)
 

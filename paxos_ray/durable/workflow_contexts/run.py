@@ -328,7 +328,11 @@ class RunContext(ContextOfRun):
         if island == own or island.name != own.name:
             return island == own
         # 0.16 compared only the names. Recording each rejection lets its runs replay such messages.
-        return not self._execution.patched(self._new_id("another island with this name"))
+        # A replay therefore also needs no gateway.
+        rejection = self._new_id("another island with this name")
+        if not self._execution.is_replaying and self._group.is_own[island]:
+            return True
+        return not self._execution.patched(rejection)
 
     def _warn_of_own_start(self, island: IslandId, actor: ActorName, id: str, text: str) -> None:
         if not self._execution.is_replaying:

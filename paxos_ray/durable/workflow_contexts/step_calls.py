@@ -154,7 +154,7 @@ class StepCalls(ContextOfRun, CallingStep):
                 f"a step can make at most {MAX_KEYS:,} calls that get idempotency keys: use "
                 "several steps, or step.options(idempotency_keys=False)"
             )
-        if island != self._group.island_id and self._is_repeat:
+        if not self._group.is_own[island] and self._is_repeat:
             called_ms = self._attempt.step.called_ms
             if called_ms and self._group.now_ms() - called_ms >= _KEY_TTL_MS - _KEY_MARGIN_MS:
                 self._group.warn(expired_key_warning(self._attempt.method, island))
@@ -228,7 +228,7 @@ class StepCalls(ContextOfRun, CallingStep):
         return self._attempt.number > 1 and not step.is_new and step.options.idempotency_keys
 
     def _task_origin(self, island: IslandId) -> TaskOrigin | None:
-        is_task = self._attempt.step.target.is_remote and island == self._group.island_id
+        is_task = self._attempt.step.target.is_remote and self._group.is_own[island]
         if not (is_task or self._is_repeat):
             return None
         actor = (self._group.name, self._invocation.actor_key) if is_task else None
@@ -255,7 +255,7 @@ class StepCalls(ContextOfRun, CallingStep):
         self, island: IslandId, callee: Callee, call: Response[Any] | None = None
     ) -> None:
         callees = self._attempt.callees
-        if island == self._group.island_id:
+        if self._group.is_own[island]:
             callees[callee if call is None else call] = callee
             if call is not None:
                 call.when_done(partial(callees.pop, call, None))
@@ -269,13 +269,13 @@ class StepCalls(ContextOfRun, CallingStep):
         self._attempt.has_had_callees = True
 
     def _note_ended(self, island: IslandId, callee: Callee) -> None:
-        if island == self._group.island_id:
+        if self._group.is_own[island]:
             self._attempt.callees.pop(callee, None)
-        else:
+        if island != self._group.island_id:  # a gateway may have been recognized in the meantime
             self._attempt.foreign_callees.pop((island, callee), None)
 
     def _note_start(self, island: IslandId) -> None:
-        if island != self._group.island_id:
+        if not self._group.is_own[island]:
             self._group.warn(foreign_start_warning(self._attempt.method))
 
     def _note_refusal(self, idempotency_key: str, error: Exception) -> None:

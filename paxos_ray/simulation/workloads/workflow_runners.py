@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
+from paxos_ray.client.home import IslandId
 from paxos_ray.durable.collections.owner import ActorCollections
 from paxos_ray.durable.collections.table import ItemChanges
 from paxos_ray.durable.context import ActorContext
@@ -135,6 +136,7 @@ class SimulatedRunner:
         self.id = GROUP
         self.island: Any = SimpleNamespace(name=ISLAND.name)  # no method asks it for handles
         self.island_id = ISLAND
+        self.is_own: Mapping[IslandId, bool] = {ISLAND: True}
         self.functions = self.code.functions
         self.max_waiting = MAX_WAITING
         self.application: Any = None
