@@ -56,6 +56,7 @@ pytest.register_assert_rewrite(
     "tests.core.guide_island",
     "tests.durable.checking.programs",
     "tests.durable.snapshots",
+    "tests.gateway.own_island",
     "tests.handles.scripted_island",
     "tests.http.answers",
     "tests.island.load",

@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 import paxos_ray
+from tests.gateway import own_island
 from tests.remote_clients.orders import Item, Order, OutOfStock
 from tests.remote_clients.shop import Shop
 from tests.support.gateways import SECRET, Gateways
@@ -60,6 +61,15 @@ def test_actors_and_runs(island):
     assert run.result(SOON_S) == value
     orders.activity()
     orders.erase("bob")
+
+
+def test_a_host_treats_its_own_gateway_as_its_island(direct, gateway):
+    desks = direct.actors("desks", own_island.Desk)
+    place = own_island.place_of(gateway)
+    own_island.check_send(desks, place, "ann")
+    own_island.check_cycle(desks, place)
+    own_island.check_undo(desks, place, "sync", "call")
+    own_island.check_undo(desks, place, "detached", "wait", detached=True)
 
 
 def test_objects_weak_reads_and_streams(island):

@@ -146,6 +146,7 @@ class HostService:
             self._add,
             self._release,
             self._note,
+            self._advise,
         )
         fields: Mapping[str, Any] = deployment
         settings = HostSettings(**{n: fields[n] for n in HostSettings._fields if n in fields})
@@ -404,6 +405,11 @@ class HostService:
     def _release(self, undo: Attempt) -> None:
         with self._lock:
             self.host.turns.runs.steps.release_permit(undo)
+        self._wake()
+
+    def _advise(self, undo: Attempt, advice: str) -> None:
+        with self._lock:
+            self.host.turns.runs.advise(undo, advice)
         self._wake()
 
     def _observe(self, attempt: Attempt, reports: int, age_s: float) -> None:

@@ -123,8 +123,8 @@ class Entry(NamedTuple):
             `ArgumentCheck` computed for those objects.
         undos: The steps in `began` that have `undo=True`.
         started: The IDs of the runs started in response without an explicit `run_id`.
-        callees: The step key and the fields of each `Callee`, for attempts that ended without a
-            result.
+        callees: The step key and the fields of each `Callee`, for attempts that ended before the
+            callee did. A step's result makes undos stop waiting for its callees.
         process: In a note, a detached attempt's process. Otherwise, the host that wrote this entry
             and the following ones. Hosts from earlier releases did not record themselves. In the
             journal versions that they support, the field therefore applies only to this entry, and

@@ -452,11 +452,15 @@ class Run(Identified, Generic[R]):
           `as_completed` or `shield`, and the remaining steps after an error in `gather`.
         - A run or a reply, after the wait for it is cancelled. The wait itself ends immediately.
           An undo does not wait for a reply from a run that is waiting for the undo's run.
+          An undo that calls this method does not wait for this run. If a run has waited only for
+          signals for `grace_s`, an undo that cancels another run stops waiting for it, and an undo
+          that takes it as an argument stops waiting for its reply.
 
         Nothing waits for a run that a step only started, signalled or followed, that a step's Ray
-        task waited for, or that a step gave up on before it returned normally. Messages and run
-        starts never wait, so use a step to undo work. A thread blocked in `child.result()` delays
-        cleanup, so wait with `step(child.result)` instead.
+        task waited for, or that a step gave up on before it returned normally. In the last case, an
+        undo logs a warning. Messages and run starts never wait, so use a step to undo work. A
+        thread blocked in `child.result()` delays cleanup, so wait with `step(child.result)`
+        instead.
 
         #### Cancelling children
 

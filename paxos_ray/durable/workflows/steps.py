@@ -186,6 +186,12 @@ class Step:
     """Whether the method called the step after being cancelled."""
     is_before_undo: bool = False
     """Whether an undo step waits for this step or one of its attempts."""
+    cancels_run: bool = False
+    """For an undo: whether its function is `Run.cancel`."""
+    exempt: frozenset[Callee] = frozenset()
+    """For an undo: the callees that it does not wait for, although later undos do."""
+    dropped: Sequence[Callee] = ()
+    """For an undo: callees from `UndoSteps.dropped`, which only cause a warning."""
 
     @property
     def tag(self) -> str:
@@ -232,6 +238,10 @@ class Step:
         loop: Any = self.future.get_loop()
         is_possible = loop.has_had_orphans and not self.is_before_undo
         return loop.overtaker_of(self.task) if is_possible else ""
+
+    def skips(self, callee: Callee) -> bool:
+        """Return whether a callee or its whole run is `exempt`."""
+        return callee in self.exempt or callee.run in self.exempt
 
     def prepare_call(self) -> None:
         """Restore the arguments, which an earlier attempt may have mutated.
@@ -379,6 +389,10 @@ class Attempt:
     """For an undo: the callees of the run's earlier attempts."""
     unawaited: Sequence[ForeignCallees] = ()
     """For an undo: the `foreign_callees` of the run's earlier attempts."""
+    passed_runs: frozenset[Callee] = frozenset()
+    """For an undo that may have to wait: the runs in its arguments."""
+    advice: str = ""
+    """For an undo: how to end its wait for the `awaited_callee`, for the run's status."""
     has_waited: bool = False
     """For an undo: whether it has finished waiting for stopped attempts."""
     detached_callees: DetachedCallees | None = None
@@ -389,7 +403,15 @@ class Attempt:
     @property
     def awaited_callee(self) -> Callee | None:
         """The first callee that this undo is still waiting for. Thread-safe."""
-        return next((each for callees in self.awaited for each in callees.copy().values()), None)
+        callees = (each for callees in self.awaited for each in callees.copy().values())
+        return next((each for each in callees if not self.step.skips(each)), None)
+
+    def is_released_by(self, undo: Attempt) -> bool:
+        """Return whether this attempt only waits for runs that the undo is meant to end."""
+        callees = self.callees.copy().values()
+        if not callees or not all(map(undo.step.skips, callees)) or self.context is None:
+            return False
+        return bool(self.context._awaited_runs())  # noqa: SLF001 - internal API
 
     @property
     def method(self) -> str:

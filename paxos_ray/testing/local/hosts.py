@@ -6,13 +6,15 @@ import asyncio
 import time
 from collections.abc import Callable, Container, Mapping
 from functools import partial
+from math import ceil, inf
 from typing import TYPE_CHECKING, TypeVar
 
 from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.durable.runtime.steps.callee_waits import GONE, is_circular
+from paxos_ray.durable.runtime.steps.callee_waits import is_circular
+from paxos_ray.durable.runtime.steps.open_callees import GONE, signal_wait_of
 from paxos_ray.local.hosts import UNSETTLED_POLL_INTERVAL_S, LocalHosts
 from paxos_ray.machines.actors.calls import Query, Store, query_of
 from paxos_ray.machines.actors.schema.answers import HostView, Summary, hosts_in
@@ -56,6 +58,7 @@ class WatchedHosts(LocalHosts):
         super().__init__(server, new_client, PatchedProcesses(new_client, plan))
         self.plan = plan
         self.unheard_errors = []
+        self._undos_due_ms: list[int] = []
 
     def kill(self) -> None:
         """Kill all hosts, as if their processes had crashed."""
@@ -87,7 +90,8 @@ class WatchedHosts(LocalHosts):
         while self.unheard_errors:
             report_error(self.unheard_errors.pop(0))
         services = self._services.values()
-        return min((due for each in services for due in each.deadlines.values()), default=None)
+        deadlines = [due for each in services for due in each.deadlines.values()]
+        return min([*deadlines, *self._undos_due_ms], default=None)
 
     def _wait(self, is_done: Callable[[], bool]) -> None:
         deadline = Deadline(SETTLE_TIMEOUT_S)
@@ -121,6 +125,7 @@ class WatchedHosts(LocalHosts):
 
     def _has_undo_to_begin(self, client: Client) -> bool:
         """Return whether an undo has yet to notice that it can stop waiting for a callee."""
+        self._undos_due_ms = []
         for service in self._services.values():
             for undo in service.following_undos():
                 callee = undo.awaited_callee
@@ -133,7 +138,18 @@ class WatchedHosts(LocalHosts):
                     check = is_circular(client, service.name, undo, callee)
                     if asyncio.run_coroutine_threadsafe(check, shared_loop()).result():
                         return True
+                if callee is not None and self._has_missed_signal_wait(client, undo, callee):
+                    return True
         return False
+
+    def _has_missed_signal_wait(self, client: Client, undo: Attempt, callee: Callee) -> bool:
+        reading = signal_wait_of(client, undo, callee)
+        wait = asyncio.run_coroutine_threadsafe(reading, shared_loop()).result()
+        if wait is None:
+            return bool(undo.advice)
+        if wait.due_ms < inf:
+            self._undos_due_ms.append(ceil(wait.due_ms))
+        return wait.advice != undo.advice or wait.due_ms <= self.now_ms()
 
     def _has_ended(self, callee: Callee) -> bool:
         group, key, id = callee.run

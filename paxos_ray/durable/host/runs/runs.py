@@ -286,6 +286,13 @@ class Runs:
             self._record(actor, update)
             self.live.give_up_copy(actor)
 
+    def advise(self, undo: Attempt, advice: str) -> None:
+        """Set an undo's `advice`, and have an activation write it to the run's status."""
+        if advice != undo.advice and not undo.is_over:
+            undo.advice = advice
+            undo.actor.run.mail.append(Turn.resumption(undo.actor))
+            self._turns.advance(undo.actor)
+
     def end_for_deletion(self, actor: Actor) -> None:
         """End the run of an actor that is being forcibly deleted or erased."""
         self.end(actor, ERASED_NOTE if actor.was_erased else "its actor was deleted")

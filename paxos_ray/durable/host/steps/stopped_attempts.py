@@ -126,9 +126,12 @@ class StoppedAttempts:
         run = self._runs.get(_name_of(attempt)) if self._runs else None
         if run is None:
             return False
-        if attempt.step.options.undo and run.to_undo and not attempt.has_waited:
-            run.undos[attempt] = run.to_undo.copy()
-            for earlier in run.to_undo:
+        awaited = []
+        if attempt.step.options.undo and not attempt.has_waited:
+            awaited = [each for each in run.to_undo if not each.is_released_by(attempt)]
+        if awaited:
+            run.undos[attempt] = dict.fromkeys(awaited)
+            for earlier in awaited:
                 earlier.overtaker = ""
                 run.to_overtake.pop(earlier, None)
                 earlier.actor.slot.steps[earlier] = None  # so a handover waits, too

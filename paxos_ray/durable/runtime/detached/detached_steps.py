@@ -27,7 +27,12 @@ from paxos_ray.durable.runtime.detached.attempt_watch import AttemptWatch, name_
 from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, StepJob, StepProcesses
-from paxos_ray.durable.runtime.steps.callee_waits import await_callees, read_detached_callees
+from paxos_ray.durable.runtime.steps.callee_waits import (
+    Advise,
+    await_callees,
+    read_detached_callees,
+)
+from paxos_ray.durable.runtime.steps.open_callees import warn_of_dropped
 from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
@@ -58,6 +63,7 @@ class DetachedSteps:
         add: Called when an attempt that runs in the host may start.
         release: Called before an undo waits for its callees, which may need its permit.
         note: Called with the process that claimed an attempt.
+        advise: See `Advise`.
     """
 
     def __init__(
@@ -70,6 +76,7 @@ class DetachedSteps:
         add: Callable[[Attempt], None],
         release: Callable[[Attempt], None],
         note: Callable[[Attempt, Process], None],
+        advise: Advise,
     ) -> None:
         self._client = client
         self._runner = runner
@@ -79,6 +86,7 @@ class DetachedSteps:
         self._add = add
         self._release = release
         self._note = note
+        self._advise = advise
 
     def follow(self, attempt: Attempt) -> None:
         """Start monitoring a detached attempt, or the work that a local attempt waits for.
@@ -128,7 +136,9 @@ class DetachedSteps:
         only_waits = attempt.step.options.detached and not attempt.is_detached
         if only_waits or attempt.awaited_callee is not None:
             self._release(attempt)
-        await await_callees(self._client, self._runner, attempt)
+        await await_callees(self._client, self._runner, attempt, self._advise)
+        if attempt.is_detached and not attempt.is_adopted:  # its process does not know them
+            await warn_of_dropped(self._client, self._runner, attempt)
         # For a detached attempt, `watch.outcome` waits for the earlier processes.
         if not attempt.is_detached and not attempt.reads_callees:
             await watch.await_processes()

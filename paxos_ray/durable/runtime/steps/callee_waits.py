@@ -7,7 +7,7 @@ as when a child asks its parent. The reply would then never come, so the undo st
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -15,6 +15,7 @@ from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
+from paxos_ray.client.home import own_gateways
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.caller import ActorCaller
 from paxos_ray.durable.calling.dependency import Dependency
@@ -25,17 +26,17 @@ from paxos_ray.durable.data.protocol import BARRIER, ActorName
 from paxos_ray.durable.runtime.deadlocks.circles import is_waiting_for
 from paxos_ray.durable.runtime.detached.process_waits import awaited_runs_of
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.runtime.steps.open_callees import GONE, signal_wait_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.rows import Plain, parser_of
 from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
-from paxos_ray.machines.errors import ActorErased, UnknownObject, UnknownRun, WrongRunState
 from paxos_ray.retry import Backoff, spawn
 from paxos_ray.wire.errors import PaxosError
 
-GONE: Final = UnknownRun, UnknownObject, WrongRunState, ActorErased
-"""The errors that mean that a callee will do no more work."""
+Advise = Callable[[Attempt, str], None]
+"""Sets an undo's `advice` and updates its run's status."""
 
 _CHECK_INTERVAL_S: Final = 0.5  # polled: no event signals that the undo was stopped or released
 _SEARCH_BACKOFF_S: Final = (0.2, 5.0)
@@ -43,6 +44,10 @@ _SEARCH_BACKOFF_S: Final = (0.2, 5.0)
 _CIRCULAR_WARNING: Final = (
     "starts its undo {} although {} is unanswered, because that run is waiting for this one. It "
     "may still handle the request after the undo. To prevent that, have it reply before it waits"
+)
+_SIGNAL_WARNING: Final = (
+    "starts its undo {} because {} has waited only for {} for grace_s. Unless the undo ends that "
+    "run, it may still do its work. To skip this wait, use the run's cancel method as the undo"
 )
 
 
@@ -84,15 +89,18 @@ async def _stored_callees(
             after = [fields]
 
 
-async def await_callees(client: Client, runner: Runner, undo: Attempt) -> None:
+async def await_callees(client: Client, runner: Runner, undo: Attempt, advise: Advise) -> None:
     """Wait until the callees in `undo.awaited` finish or the undo is stopped."""
     for callees in undo.awaited:
         for wait, callee in callees.copy().items():
             if wait not in callees:  # another undo already saw it finish
                 continue
+            if undo.step.skips(callee):
+                continue
             owner = Parent(runner.name, undo.actor.key, undo.run_id, is_cleanup=True)
             tasks = [
-                spawn(_end_of(client, wait, Dependency(client.island_id, callee, None, owner)))
+                spawn(_end_of(client, wait, Dependency(client.island_id, callee, None, owner))),
+                spawn(_until_exempt(client, runner, undo, callee, advise)),
             ]
             if callee.request_key:
                 tasks.append(spawn(_until_circular(client, runner, undo, callee)))
@@ -110,7 +118,25 @@ async def await_callees(client: Client, runner: Runner, undo: Attempt) -> None:
             finally:
                 for task in tasks:
                     task.cancel()
-            callees.pop(wait, None)
+            if not undo.step.skips(callee):
+                callees.pop(wait, None)
+            advise(undo, "")
+
+
+async def _until_exempt(
+    client: Client, runner: Runner, undo: Attempt, callee: Callee, advise: Advise
+) -> None:
+    """Keep an undo's advice current until its `SignalWait` is due, and then log a warning."""
+    backoff = Backoff(*_SEARCH_BACKOFF_S)
+    while True:
+        wait = await signal_wait_of(client, undo, callee)
+        if wait is not None and wait.due_ms <= runner.now_ms():
+            break
+        advise(undo, "" if wait is None else wait.advice)
+        await asyncio.sleep(backoff.next_s())
+    values = undo.method, wait.run, wait.signals
+    runner.report_mistake(undo.actor.key, undo.run_id, _SIGNAL_WARNING, *values)
+    undo.step.exempt |= {callee}
 
 
 async def _end_of(client: Client, wait: object, dependency: Dependency) -> Exception | None:
@@ -140,7 +166,9 @@ async def _end_of(client: Client, wait: object, dependency: Dependency) -> Excep
 async def _await_reply(client: Client, dependency: Dependency) -> None:
     send = partial(ask_island, client)
     # The request may still be in flight. A read could overtake it, but this write cannot.
-    await dependency.take_failure_if_parent(send)
+    gateways = own_gateways.get(client.island_id, {}).copy().values()
+    for sender in (*(each for each in gateways if each.writing and not each.closed), client):
+        await dependency.take_failure_if_parent(partial(ask_island, sender))
     read = partial(reply_to_request, client, dependency.run, dependency.callee.request_key)
     await taken_reply(dependency, send, read)
 

@@ -74,6 +74,9 @@ SIGNAL_WAIT_S: Final = 5.0
 _SIGNAL_CODES: Final = -signal.SIGINT, -signal.SIGTERM, -signal.SIGHUP, 128 + signal.SIGINT
 """The exit codes of a subprocess that a terminal or systemd killed."""
 
+_MAX_DROPPED_CALLEES: Final = 100
+"""How many unfinished callees the journal lists with a result, for a later undo's warning."""
+
 _PLAIN_RESULTS: Final = frozenset((type(None), bool, int, float, str, bytes, tuple, list, dict))
 """Common result types. None is awaitable, so they skip the slow check for awaitables."""
 
@@ -150,7 +153,8 @@ class StepRunner:
             if guard := import_guard.get():
                 guard.check_files()
             if attempt.step.options.undo:
-                self._give_up_children(attempt)
+                preparing = self._prepare_undo(attempt)
+                Context().run(asyncio.run_coroutine_threadsafe, preparing, shared_loop()).result()
                 warn_of_overtaking(attempt, runner.warn)
             call = self._values.call_of(attempt)
             attempt.is_called = True
@@ -197,13 +201,16 @@ class StepRunner:
         decimal.setcontext(decimal.getcontext().copy())
         return runner
 
-    def _give_up_children(self, undo: Attempt) -> None:
+    async def _prepare_undo(self, undo: Attempt) -> None:
         """Keep handlers and filters from retrying the children whose work this step may undo."""
         operation = change_of(
             self._runner.name, Store.give_up_children, undo.actor.key, undo.run_id
         )
-        writing = ask_island(self._client, operation)
-        Context().run(asyncio.run_coroutine_threadsafe, writing, shared_loop()).result()
+        await ask_island(self._client, operation)
+        if undo.step.dropped:
+            from paxos_ray.durable.runtime.steps.open_callees import warn_of_dropped
+
+            await warn_of_dropped(self._client, self._runner, undo)
 
     def _store_result(self, attempt: Attempt, entry: Entry) -> Entry:
         """Store a result as a large value and return a placeholder entry or a failure."""
@@ -317,6 +324,10 @@ class StepRunner:
             attempt.context._compare_calls(entry.kind == RESULT)  # noqa: SLF001 - internal API
         if step_grants:
             warn_of_kept_grants(attempt, entry, self._runner.warn)
+        if attempt.callees and entry.kind == RESULT and not attempt.step.options.undo:
+            callees = attempt.callees.copy().values()
+            rows = tuple((attempt.step.key, *callee) for callee in callees if callee.run_id)
+            entry = entry._replace(callees=rows[-_MAX_DROPPED_CALLEES:])
         if attempt.is_erased:  # its result or error must not reach the log
             attempt.has_noticed = True
             entry = Entry(CANCEL)

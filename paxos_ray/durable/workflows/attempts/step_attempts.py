@@ -14,7 +14,7 @@ from paxos_ray.durable.workflows import journal
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.attempts.queued_steps import QueuedSteps
 from paxos_ray.durable.workflows.attempts.step_orders import order_to_begin, order_to_end
-from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps
+from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps, runs_passed_to
 from paxos_ray.durable.workflows.journal import Entry, OutputRow
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.steps import Attempt, DetachedCallees, Event, Step, apply_retry_on
@@ -65,7 +65,7 @@ class StepAttempts:
         """Ask the host to start an attempt after the commit."""
         # A detached attempt would keep its permit while it waits for callees that may need it. An
         # attempt in the host waits instead, and is then put back.
-        only_waits = step.options.undo and step.options.limit and bool(self._undos.awaited())
+        only_waits = step.options.undo and step.options.limit and self._undos.delays(step)
         is_detached = step.options.detached and not only_waits
         self._reset_output(step, is_detached, effects)
         if step.options.attempts > 1:
@@ -128,8 +128,8 @@ class StepAttempts:
             if step.is_new:
                 effects.spent_keys += attempt.keys
                 effects.size += ITEM_BYTES * len(attempt.keys)
-            if step.key in self._undos.callees:
-                self._undos.forget(step.key)
+            if entry.callees or step.key in self._undos.callees:
+                self._undos.forget(step.key, entry.callees)
             self.let_go(step, bool(attempt.keys) or not step.is_new, effects)
             return entry
         if entry.kind == journal.PUT_BACK:
@@ -209,6 +209,10 @@ class StepAttempts:
                 self._detached_callees = self._detached_callees or DetachedCallees()
                 step.attempt.detached_callees = self._detached_callees
                 step.attempt.awaited.append(self._detached_callees.open)
+            if step.attempt.awaited:
+                step.attempt.passed_runs = runs_passed_to(step)
+            if not step.cancels_run:
+                step.dropped = (*step.dropped, *self._undos.take_dropped())
         effects.begin.append(step.attempt)
         self.under_way += 1
         return step.attempt

@@ -5,14 +5,16 @@ This is half of the rule "undo waits". `StoppedAttempts` implements the other ha
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from itertools import starmap, takewhile
-from typing import Any
+from itertools import islice, starmap, takewhile
+from typing import Any, Final
 
 from paxos_ray.durable.calling.context_base import context_id, id_of_call
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.workflows.client.request_names import request_key
+from paxos_ray.durable.workflows.journal import VERSION
+from paxos_ray.durable.workflows.replay.step_identity import objects_in
 from paxos_ray.durable.workflows.run import Run
 from paxos_ray.durable.workflows.steps import Attempt, Callees, ForeignCallees, Step
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
@@ -21,6 +23,8 @@ from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.wire.errors import PaxosError
+
+_MAX_DROPPED_CHECKS: Final = 1_000  # each costs a read
 
 
 class UndoSteps:
@@ -39,11 +43,14 @@ class UndoSteps:
         """The callees of attempts that ended without a result, by step."""
         self.foreign_callees: dict[str, list[ForeignCallees]] = {}
         """The callees on other islands of attempts that ended without a result, by step."""
+        self.dropped: dict[Callee, None] = {}
+        """The runs and requests that steps with a result did not see finish, oldest first."""
         self.unrecorded: list[tuple[str, ...]] = []
         """The callees to record in the next `Entry.callees`."""
 
-    def restore(self, recorded: Mapping[str, list[list[str]]]) -> None:
-        """See `History.callees`."""
+    def restore(self, recorded: Mapping[str, list[list[str]]], dropped: list[list[str]]) -> None:
+        """See `History.callees` and `History.dropped_callees`."""
+        self._drop(starmap(Callee, dropped))
         for key, rows in recorded.items():
             self.callees[key] = [{each: each for each in starmap(Callee, rows)}]
 
@@ -62,10 +69,27 @@ class UndoSteps:
         callees = dict.fromkeys(attempt.callees.copy().values())
         self.unrecorded += [(step.key, *each) for each in callees]
 
-    def forget(self, key: str) -> None:
-        """Drop the callees of a step that has a result."""
-        self.callees.pop(key, None)
+    def forget(self, key: str, rows: tuple[tuple[str, ...], ...]) -> None:
+        """Drop the callees of a step that has a result, whose `Entry.callees` are `rows`."""
+        for callees in self.callees.pop(key, ()):
+            self._drop(callees.copy().values())
+        self._drop(Callee(*callee) for _, *callee in rows)
+        self.unrecorded += rows
         self.foreign_callees.pop(key, None)
+
+    def _drop(self, callees: Iterable[Callee]) -> None:
+        self.dropped |= {callee: None for callee in callees if callee.run_id}
+
+    def take_dropped(self) -> list[Callee]:
+        """Clear `dropped`, and return the callees that an undo step starting now should check."""
+        latest = list(islice(reversed(self.dropped), _MAX_DROPPED_CHECKS))
+        self.dropped.clear()
+        return latest
+
+    def delays(self, undo: Step) -> bool:
+        """Return whether an undo step starting now must wait for any callee."""
+        callees = (each for callees in self.awaited() for each in callees.copy().values())
+        return not all(map(undo.skips, callees))
 
     def unawaited(self) -> list[ForeignCallees]:
         """Return the callees that an undo step starting now may overtake."""
@@ -78,6 +102,10 @@ class UndoSteps:
     def add(self, undo: Step) -> None:
         """Add an undo step that the method just called."""
         self.waiting[undo.key] = self.open[undo.key] = undo
+        function: Any = getattr(undo.call, "func", None)
+        if getattr(function, "__func__", None) in (Run.cancel, Run.cancel_async):
+            undo.cancels_run = True
+            undo.exempt = frozenset([_callee_for(function.__self__)])
         for step in reversed(self._open_steps.values()):
             if step.is_before_undo:  # all earlier steps are marked too
                 break
@@ -100,8 +128,20 @@ class UndoSteps:
             return f", before the undo {first.target.name}"
         for undo in self.open.values():
             if undo.attempt is not None and (callee := undo.attempt.awaited_callee):
-                return f", where the undo {undo.target.name} follows {callee}"
+                return f", where the undo {undo.target.name} follows {callee}{undo.attempt.advice}"
         return ""
+
+
+def runs_passed_to(step: Step) -> frozenset[Callee]:
+    """Return the runs in a step's arguments, including those in collections and records."""
+    with suppress(Exception):  # the arguments of a step with a key have not been read before
+        objects = objects_in(step.call, VERSION)
+        return frozenset(_callee_for(each) for each in objects if isinstance(each, Run))
+    return frozenset()
+
+
+def _callee_for(run: Run[Any]) -> Callee:
+    return Callee(run.group, encode_key(run.key), run.id)
 
 
 def _add_only_callee(attempt: Attempt) -> None:
@@ -115,7 +155,7 @@ def _add_only_callee(attempt: Attempt) -> None:
     if (callee := _only_callee(step, function, owner)) is None:
         return
     island = owner._client.island_id  # noqa: SLF001 - not for users
-    if island == step.variables[current_context]._group.island_id:  # noqa: SLF001 - internal API
+    if step.variables[current_context]._group.is_own[island]:  # noqa: SLF001 - internal API
         attempt.callees[callee] = callee
     else:
         attempt.foreign_callees[island, callee] = island
@@ -124,7 +164,7 @@ def _add_only_callee(attempt: Attempt) -> None:
 def _only_callee(step: Step, function: Any, owner: Any) -> Callee | None:
     """Return what a step waits for if it calls `function`, which belongs to the handle `owner`."""
     if isinstance(owner, Run):
-        run = Callee(owner.group, encode_key(owner.key), owner.id)
+        run = _callee_for(owner)
         is_request = getattr(function, "__func__", None) in (Run.ask, Run.ask_async)
         return _only_request(step, run) if is_request else run
     with suppress(PaxosError):

@@ -7,6 +7,7 @@ receives, and leaves it unread for its successor. Requests also never reach `rec
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 from typing import Final
 
@@ -17,6 +18,8 @@ from paxos_ray.machines.actors.schema.run_rows import topic
 
 REQUEST_MARK: Final = "\x00request\x00"
 """The prefix of a request's signal name, followed by the request name, a NUL and the ID."""
+
+_AWAITED: Final = re.compile(r"""the ((?:signal|request) (['"])(?:(?!\2)[^\\]|\\.)*\2)(?:, |$)""")
 
 
 def queue_name(name: str) -> str:
@@ -63,3 +66,12 @@ def describe_signal(signal: str) -> str:
     """Describe a signal or request for use in a message, as in `request 'add'`."""
     kind = "request" if signal.startswith(REQUEST_MARK) else "signal"
     return f"{kind} {user_name(signal)!r}"
+
+
+def only_signals_in(waits_for: str) -> str:
+    """Return the signals and requests that a run waits for, or "" if it waits for anything else.
+
+    Every release stores a run's waits only as the text from `Execution.waits_for`.
+    """
+    signals = [match[1] for match in _AWAITED.finditer(waits_for)]
+    return "" if _AWAITED.sub("", waits_for) else " or ".join(signals)

@@ -68,6 +68,8 @@ class History:
         """See `Entry.functions`."""
         self.callees: dict[str, list[list[str]]] = {}
         """The `Entry.callees` of each step that has no result."""
+        self.dropped_callees: list[list[str]] = []
+        """The `Entry.callees` of the steps that have a result."""
         self.refusals: dict[str, set[str]] = {}
         """The `Entry.refusals` of each step, including the ones in entries that a retry dropped."""
         self.host: journal.PackedProcess | None = None
@@ -137,7 +139,7 @@ class History:
         for key, *callee in entry.callees:
             self.callees.setdefault(key, []).append(callee)
         if entry.kind == RESULT:
-            self.callees.pop(entry.name, None)
+            self.dropped_callees += self.callees.pop(entry.name, ())
         if entry.kind == RESULT and entry.number:
             late = self.late.pop(entry.name)
             entry = entry._replace(payload=late.payload, version=late.version)

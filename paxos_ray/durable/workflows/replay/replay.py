@@ -34,8 +34,8 @@ class Replay:
             run._apply(history.entries[0])
         else:
             self._replay_entries()
-        if history.callees:
-            run._undos.restore(history.callees)
+        if history.callees or history.dropped_callees:
+            run._undos.restore(history.callees, history.dropped_callees)
 
     def complete(self, now_ms: int | None, content_misfit: Callable[[], str] | None = None) -> None:
         """Advance the method to the end of its journal.

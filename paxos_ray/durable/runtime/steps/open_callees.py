@@ -1,0 +1,97 @@
+"""Inspects the runs that an undo's earlier steps gave up on.
+
+A run that only waits for a signal may never end by itself. An undo that was passed that run is
+probably meant to end it, so it waits for a reply only for `grace_s`. It still waits for a result,
+which released programs read in their undos. An undo that cancels any run needs neither. All other
+undos keep waiting, and their run's status says why.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from math import inf
+from sys import maxsize
+from typing import Final, NamedTuple
+
+from paxos_ray.client.client import Client
+from paxos_ray.durable.calling.port import ask_island
+from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.workflows.client.request_names import only_signals_in
+from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
+from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, WAITING, RunRecord
+from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
+from paxos_ray.machines.actors.schema.step_rows import Callee
+from paxos_ray.machines.errors import ActorErased, UnknownObject, UnknownRun, WrongRunState
+
+GONE: Final = UnknownRun, UnknownObject, WrongRunState, ActorErased
+"""The errors that mean that a callee will do no more work."""
+
+_DROPPED_WARNING: Final = (
+    "starts its undo {} while {} is still open, because the step that waited for it returned "
+    "normally. That work may happen after the undo. To make the undo wait, let TimedOut propagate "
+    "out of the step and catch it in the workflow"
+)
+
+
+class SignalWait(NamedTuple):
+    """A `run` that holds back an undo until `due_ms`, and only waits for `signals`."""
+
+    run: Callee
+    signals: str
+    due_ms: float
+
+    @property
+    def advice(self) -> str:
+        """The text for `Attempt.advice`."""
+        return (
+            f" (the run {self.run.run_id!r} only waits for {self.signals}: send it, cancel that "
+            "run, or start the undo with `paxos-ray runs restart-step`)"
+        )
+
+
+async def signal_wait_of(client: Client, undo: Attempt, callee: Callee) -> SignalWait | None:
+    """Return the wait of the callee's run, if only a signal or request can end it."""
+    record = await _open_run(client, callee)
+    if record is None or record.state != WAITING or not (signals := only_signals_in(record.note)):
+        return None
+    step = undo.step
+    run = Callee(callee.group, callee.key, record.id)
+    is_limited = step.cancels_run or (callee.request_key and run in undo.passed_runs)
+    grace_s = step.options.grace_s if is_limited else inf
+    # The record may predate a request that the run is about to receive.
+    return SignalWait(run, signals, max(record.changed_ms, step.called_ms) + 1000 * grace_s)
+
+
+async def warn_of_dropped(client: Client, runner: Runner, undo: Attempt) -> None:
+    """Warn if one of an undo's `dropped` callees is still open."""
+    dropped = undo.step.dropped
+    reads = (_open_run(client, callee) for callee in dropped)
+    records = await asyncio.gather(*reads, return_exceptions=True)  # no error may fail the undo
+    for callee, record in zip(dropped, records, strict=True):
+        if isinstance(record, RunRecord):
+            key = undo.actor.key
+            runner.report_mistake(key, undo.run_id, _DROPPED_WARNING, undo.method, callee)
+
+
+async def _open_run(client: Client, callee: Callee) -> RunRecord | None:
+    """Return the run that an unfinished callee depends on. A call depends on its actor's run."""
+    group, key, id = callee.run
+    with suppress(*GONE):
+        if callee.request_key:
+            request = query_of(group, Store.request_reply, key, id, callee.request_key)
+            reply = await ask_island(client, request)
+            return None if isinstance(reply, bytes) else parser_of(RunRecord)(reply)
+        if id:
+            fields = await ask_island(client, query_of(group, Store.run, key, id, False))
+            record = parser_of(RunRecord)(fields)
+            return None if record.state in ENDED else record
+        wanted = RunFilter(tuple(sorted(BEGUN)), key=key).plain()
+        found = await ask_island(
+            client, query_of(group, Store.find_runs, wanted, maxsize, 1, False)
+        )
+        records, *_ = fields_of(parser_of(Found)(found).runs)
+        return parser_of(RunRecord)(records[0]) if records else None
+    return None

@@ -1,0 +1,197 @@
+"""An undo follows a run that an earlier step gave up on, and that run waits for a signal."""
+
+from __future__ import annotations
+
+import pytest
+
+import paxos_ray
+from tests.durable import outside
+from tests.durable.approvals import Guest, Hotel
+from tests.durable.runs import reaches
+from tests.support.soon import SOON_S, until
+
+DETACHED = {"detached": True}
+RELEASE = "has waited only for signal 'approval'"
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
+@pytest.fixture
+def book(island):
+    hotels = island.actors("hotels", Hotel)
+    guests = island.actors("guests", Guest, limits={"api": paxos_ray.Limit(at_once=1)})
+
+    def book(way, undos, options=None, undo_options=None, count=1, pauses=False, **hotel):
+        """Return the guest's run and the hotels' runs."""
+        is_asked = "result" not in way and way != "call"
+        children = [hotels[key].book.start(is_asked, **hotel) for key in range(count)]
+        arguments = children, way, undos, options or {}, undo_options or {}, pauses
+        return guests["ann"].book.start(*arguments), *children
+
+    return book
+
+
+def await_advice(run):
+    until(lambda: "only waits for signal 'approval'" in str(run.status().waits_for))
+
+
+@pytest.mark.parametrize(
+    ("way", "options", "undo_options"),
+    [
+        ("direct", {}, {}),
+        ("result", {}, {"limit": "api"}),
+        slow("ask_async", {}, DETACHED),
+        slow("ask", DETACHED, {}),
+        slow("ask", DETACHED, DETACHED | {"limit": "api"}),
+    ],
+)
+def test_an_undo_that_cancels_the_run_starts_immediately(book, caplog, way, options, undo_options):
+    run, child = book(way, ["cancel", "unbook"], options, undo_options)
+    run.result(SOON_S)
+    assert child.status().state == "cancelled"
+    assert outside.notes[-1] == "unbooked"
+    assert "undo" not in caplog.text
+
+
+@pytest.mark.parametrize("is_killed", [False, slow(True)])
+@pytest.mark.parametrize(
+    ("way", "undo", "options", "undo_options"),
+    [
+        ("direct", "withdraw", {}, {}),
+        slow("ask_async", "withdraw_async", {}, {"limit": "api"}),
+        slow("ask", "withdraw", DETACHED, {}),
+        slow("ask", "withdraw_async", {}, DETACHED),
+        slow("ask", "withdraw", DETACHED, DETACHED | {"limit": "api"}),
+    ],
+)
+def test_an_undo_that_takes_the_run_starts_after_its_grace(
+    island, book, caplog, way, undo, options, undo_options, is_killed
+):
+    run, child = book(way, [undo, "unbook"], options, undo_options)
+    await_advice(run)
+    island.advance(29_000)
+    if is_killed:
+        island.kill_hosts()
+    island.advance(0)
+    assert child.status().state == "waiting"
+    island.advance(1_000)
+    run.result(SOON_S)
+    assert outside.notes == ["cancelled", "unbooked"]
+    assert f"the run {child.id!r} of hotels[0] {RELEASE}" in caplog.text
+
+
+def test_advance_starts_the_undo_on_time(island, book):
+    run, _ = book("direct", ["withdraw"])
+    island.advance(600_000)
+    status = run.status()
+    assert (status.state, (status.changed - status.created).total_seconds()) == ("completed", 30)
+
+
+def test_later_undos_still_wait_for_the_run(island, book):
+    run, child = book("direct", ["ignore", "unbook"])
+    island.advance(600_000)
+    assert outside.notes == ["ignored"]
+    child.signal("approval")
+    run.result(SOON_S)
+    assert outside.notes == ["ignored", "booked", "unbooked"]
+
+
+def test_an_undo_that_takes_the_run_still_waits_for_its_result(island, book):
+    run, _ = book("result", ["ignore"])
+    island.advance(600_000)
+    assert outside.notes == []
+    assert "only waits for signal 'approval'" in run.status().waits_for
+
+
+def test_an_undo_waits_for_a_run_that_also_has_a_timer(island, book):
+    run, child = book("direct", ["withdraw"], patience_s=3_600)
+    island.advance(600_000)
+    assert child.status().state == "waiting"
+    assert "only waits" not in run.status().waits_for
+
+
+@pytest.mark.parametrize("way", ["direct", "result"])
+def test_a_cancellation_does_not_wait_forever_for_another_child(island, book, way):
+    run, *children = book(way, ["cancel"], count=2)
+    island.advance(30_000)
+    run.result(SOON_S)
+    for child in children:
+        reaches(child, "cancelled")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("undo", ["cancel", "withdraw"])
+def test_a_thread_that_waits_for_the_run_does_not_delay_the_undo(island, book, undo):
+    run, child = book("block", [undo, "unbook"], {"timeout_s": 60})
+    until(lambda: "approval" in str(child.status().waits_for))
+    island.advance(100_000, hanging="block")
+    run.result(SOON_S)
+    assert outside.notes == ["cancelled", "unbooked"]
+
+
+@pytest.mark.parametrize("is_killed", [False, slow(True)])
+@pytest.mark.parametrize(
+    ("way", "options", "undo_options"),
+    [("direct", {}, {}), slow("result", DETACHED, {}), slow("ask_async", {}, DETACHED)],
+)
+def test_any_other_undo_keeps_waiting_and_its_status_says_why(
+    island, book, way, options, undo_options, is_killed
+):
+    run, child = book(way, ["unbook"], options, undo_options)
+    await_advice(run)
+    if is_killed:
+        island.kill_hosts()
+        until(lambda: any(event.kind == "resume" for event in run.history().events))
+        await_advice(run)
+    island.advance(600_000)
+    waits_for = run.status().waits_for
+    assert child.id in waits_for
+    assert "send it, cancel that run, or start the undo with `paxos-ray runs restart-" in waits_for
+    child.signal("approval")
+    run.result(SOON_S)
+    assert outside.notes == ["booked", "unbooked"]
+
+
+def test_the_status_names_the_run_that_a_call_waits_for(island, book):
+    run, child = book("call", ["unbook"], {"timeout_s": 60})
+    island.advance(60_000, hanging="hotels.book")
+    await_advice(run)
+    assert f"the run {child.id!r} only waits" in run.status().waits_for
+
+
+@pytest.mark.parametrize("is_killed", [False, slow(True)])
+@pytest.mark.parametrize(
+    ("way", "options", "undo_options"),
+    [
+        ("try_asking", {}, {}),
+        ("try_result", {}, {}),
+        slow("try_asking", DETACHED, {}),
+        slow("try_result", {}, DETACHED),
+    ],
+)
+def test_an_undo_warns_about_a_run_whose_timeout_a_step_caught(
+    island, book, caplog, way, options, undo_options, is_killed
+):
+    run, child = book(way, ["unbook"], options, undo_options, pauses=True)
+    reaches(run, "waiting")
+    if is_killed:
+        island.kill_hosts()
+    run.signal("continue")
+    run.result(SOON_S)
+    assert outside.notes == ["unbooked"]
+    assert f"the run {child.id!r} of hotels[0] is still open" in caplog.text
+
+
+@pytest.mark.parametrize("way", ["try_asking", "try_result"])
+@pytest.mark.parametrize("undo", ["unbook", "cancel"])
+def test_there_is_no_warning_if_that_run_ends_or_is_cancelled(book, caplog, way, undo):
+    run, child = book(way, [undo], pauses=True)
+    reaches(run, "waiting")
+    if undo == "unbook":
+        child.signal("approval")
+        child.result(SOON_S)
+    run.signal("continue")
+    run.result(SOON_S)
+    assert "is still open" not in caplog.text
