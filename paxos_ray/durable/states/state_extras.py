@@ -108,16 +108,18 @@ def _omitted_attributes(value: Any) -> dict[str, Any]:
     if is_instance(value, *_OPTIMIZER):
         if cls.__getstate__ is not sys.modules["torch.optim"].Optimizer.__getstate__:
             return {}
-        names = [name for name, each in vars(value).items() if not name.endswith("_hooks") or each]
+        attributes = vars(value).copy()
+        names = [name for name, each in attributes.items() if not name.endswith("_hooks") or each]
     elif is_instance(value, *_FRAME):
         if cls.__getstate__ is not sys.modules[_FRAME[0]].NDFrame.__getstate__:
             return {}
-        names = [name for name in vars(value) if name[0] != "_"]
+        attributes = vars(value).copy()
+        names = [name for name in attributes if name[0] != "_"]
     else:
         return {}
     stored = value.__getstate__()
     # An attribute that shadows the class's is a cached accessor, or a scheduler's wrapper.
-    return {name: vars(value)[name] for name in names if not (name in stored or hasattr(cls, name))}
+    return {name: attributes[name] for name in names if not (name in stored or hasattr(cls, name))}
 
 
 def _is_data(value: Any, depth: int = _MAX_DEPTH) -> bool:
@@ -157,6 +159,6 @@ def _losses(value: Any) -> Iterator[tuple[str, str]]:
     elif is_instance(value, *_ARRAY):
         array = sys.modules["numpy"].ndarray
         if cls.__reduce__ is array.__reduce__ and cls.__reduce_ex__ is array.__reduce_ex__:
-            names = [name for name in getattr(value, "__dict__", ()) if name[0] != "_"]
+            names = [name for name in getattr(value, "__dict__", {}).copy() if name[0] != "_"]
     for name in names:
         yield f"its attribute `{name}`", again

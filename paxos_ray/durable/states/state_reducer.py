@@ -165,10 +165,13 @@ class StateReducer:
         if not is_sampled(self._stored[numpy.ndarray]):
             return
         arrays = dict(_arrays_in(attributes))
-        for names in itertools.combinations(arrays, 2):
+        ordered = sorted(arrays, key=lambda name: name not in attributes)  # the items come last
+        for names in itertools.combinations(ordered, 2):
+            if names[0] not in attributes:
+                break
             first, second = (arrays[name] for name in names)
             have_array = numpy.ndarray in (type(first), type(second))  # tensors stay views
-            if first is not second and have_array and not attributes.keys().isdisjoint(names):
+            if first is not second and have_array:
                 # NumPy may give up after `max_work`, or be unable to read a tensor.
                 with suppress(RuntimeError, TypeError):
                     first, second = _as_array(first), _as_array(second)
