@@ -108,7 +108,7 @@ def warn_of_fields(name: str, cls: type) -> None:
         _log(name, [warning])
 
 
-def warn_of_shutdown_hook(name: str, given: Any) -> None:
+def warn_of_ray_features(name: str, given: Any) -> None:
     """Warn if a class relies on features of Ray actors. `given` may have `@ray.remote` options."""
     _log(name, ray_feature_warnings(given))
 

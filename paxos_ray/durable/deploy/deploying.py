@@ -40,7 +40,7 @@ from paxos_ray.durable.deploy.class_warnings import (
     warn_of_class,
     warn_of_dotenv,
     warn_of_fields,
-    warn_of_shutdown_hook,
+    warn_of_ray_features,
 )
 from paxos_ray.durable.deploy.code_choice import Described
 from paxos_ray.durable.deploy.environment import (
@@ -136,6 +136,7 @@ class _Deployer:
         self._client = client
         self._name = name
         self._plan = plan
+        self._given_class = wanted.cls  # with its `@ray.remote` options
         self._wanted = wanted._replace(cls=cls, settings=settings)
         self._ray_options: Mapping[str, Any] = ray_options or {}
         self._own_hosts = plans.program_hosts(client, cls)
@@ -224,7 +225,7 @@ class _Deployer:
                 warn_of_class(self._name, wanted.cls, code, of_other_processes, wanted.migrations)
             warn_of_arguments(self._name, wanted.args, wanted.kwargs)
         warn_of_fields(self._name, wanted.cls)
-        warn_of_shutdown_hook(self._name, wanted.cls)
+        warn_of_ray_features(self._name, self._given_class)
 
     # -- writing to the store -------------------------------------------------------------------
 

@@ -142,3 +142,11 @@ def test_the_error_in_a_program_explains_current_actor(paxos_island):
     with pytest.raises(RuntimeError) as raised:
         paxos_island.actors("tickers", Ticker, hosts=1)[1].tick()
     assert "context().actors[context().key]" in "".join(raised.value.__notes__)
+
+
+@pytest.mark.parametrize("options", [{"max_concurrency": 100}, {"concurrency_groups": {"io": 2}}])
+def test_concurrency_options_get_a_warning(paxos_island, caplog, options):
+    paxos_island.actors("concurrent", ray.remote(**options)(Harmless), hosts=1)
+    (option,) = options
+    assert f"{option} of `Harmless` is ignored" in caplog.text
+    assert "do not interleave" in caplog.text
