@@ -75,80 +75,94 @@ nav:
       - Overview and guarantees: repository/README.md
       - Examples: repository/examples/files.md
   - Guides:
-      - embedded.md
-      - fastapi.md
-      - django.md
-      - gateway.md
-      - actors.md
-      - porting.md
-      - collections.md
-      - workflows.md
-      - failures.md
-      - new-code.md
-      - logs.md
-      - erasing.md
-      - applications.md
-      - http.md
-      - ray-steps.md
-      - agents.md
-      - many-runs.md
-      - tenants.md
-      - several-islands.md
-      - objects.md
-      - classes.md
-      - determinism.md
-      - types.md
-      - actor-pickling.md
-      - reads.md
-      - sessions.md
-      - streams.md
-      - async.md
-      - testing-applications.md
-      - your-process.md
-      - legislator.md
-      - errors.md
-      - API reference:
-          - api/index.md
-          - api/actors.md
-          - api/workflows.md
-          - api/http.md
-          - api/agents.md
-          - api/objects.md
-          - api/classes.md
-          - api/responses.md
-          - api/streams.md
-          - api/status.md
-          - api/clusters.md
-          - Stored islands: api/storage.md
-          - api/testing.md
-          - api/recovery.md
-          - api/errors.md
-          - api/settings.md
-          - api/core.md
-          - api/procession.md
+      - Durable actors:
+          - actors.md
+          - porting.md
+          - collections.md
+          - actor-pickling.md
+          - erasing.md
+      - Workflows:
+          - workflows.md
+          - failures.md
+          - ray-steps.md
+          - agents.md
+          - many-runs.md
+          - tenants.md
+          - logs.md
+      - Shared objects:
+          - objects.md
+          - classes.md
+          - determinism.md
+          - streams.md
+      - Calls and values:
+          - sessions.md
+          - reads.md
+          - types.md
+          - async.md
+          - errors.md
+      - Testing and deploying code:
+          - testing-applications.md
+          - applications.md
+          - new-code.md
+      - Embedding and clients:
+          - embedded.md
+          - your-process.md
+          - gateway.md
+          - several-islands.md
+          - legislator.md
+      - Web applications:
+          - http.md
+          - fastapi.md
+          - django.md
+  - API reference:
+      - api/index.md
+      - api/actors.md
+      - api/workflows.md
+      - api/http.md
+      - api/agents.md
+      - api/objects.md
+      - api/classes.md
+      - api/responses.md
+      - api/streams.md
+      - api/status.md
+      - api/clusters.md
+      - Stored islands: api/storage.md
+      - api/testing.md
+      - api/recovery.md
+      - api/errors.md
+      - api/settings.md
+      - api/core.md
+      - api/procession.md
   - Operations:
-      - deployment.md
-      - operations.md
-      - page.md
-      - recovery.md
-      - upgrading.md
-      - storage.md
-      - backups.md
-      - encryption.md
-      - metrics.md
-      - security.md
-      - commands.md
-      - chaos.md
-      - performance.md
-      - versions.md
-  - Internals:
-      - architecture.md
-      - protocol.md
-      - hosts.md
-      - state-file.md
-      - formats.md
-      - procession.md
-      - how-it-is-tested.md
-      - recording.md
-      - private-apis.md
+      - Running a cluster:
+          - deployment.md
+          - operations.md
+          - security.md
+          - commands.md
+          - chaos.md
+          - performance.md
+      - Monitoring:
+          - page.md
+          - metrics.md
+      - Protecting the state:
+          - storage.md
+          - backups.md
+          - encryption.md
+          - recovery.md
+      - Releases:
+          - upgrading.md
+          - versions.md
+          - Changelog: repository/CHANGELOG.md
+  - Contributor guide:
       - repository/CONTRIBUTING.md
+      - Internals:
+          - architecture.md
+          - protocol.md
+          - hosts.md
+          - state-file.md
+          - formats.md
+          - procession.md
+          - private-apis.md
+      - Testing:
+          - how-it-is-tested.md
+          - recording.md

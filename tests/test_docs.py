@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import importlib
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
 
+from paxos_ray import __version__
 from tests.layers import LAYERS
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -87,6 +89,12 @@ def test_every_path_and_module_that_a_page_names_exists(page: str) -> None:
 def test_every_link_leads_to_a_file_or_a_heading(page: str) -> None:
     links = re.findall(r"\]\((?!https?:)([^)]+)\)", PAGES[page])
     assert [link for link in links if not leads_somewhere(page, link)] == []
+
+
+def test_the_changelog_starts_with_this_release_and_is_distributed() -> None:
+    assert re.findall(r"^## (\S+)", PAGES["CHANGELOG.md"], re.MULTILINE)[0] == __version__
+    build = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
+    assert "CHANGELOG.md" in build["targets"]["sdist"]["include"]
 
 
 def test_the_index_of_examples_lists_every_example() -> None:
