@@ -464,6 +464,8 @@ class _Reader(pickle.Unpickler):
                 return self._code_of
             case "builtins", "getattr":
                 return _attribute
+            case "inspect", "getattr_static":  # in a `RateGrant`
+                return lambda owner, name, *_: _attribute(owner, name)
             case "datetime", "datetime":
                 return _datetime
             case "copyreg", "_reconstructor":

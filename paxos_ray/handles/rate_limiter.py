@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
-from datetime import timedelta
+from inspect import getattr_static
 from math import inf
 from typing import Any, NamedTuple
 
@@ -19,13 +18,12 @@ from paxos_ray.handles.acquisition import (
     RequestStatus,
     obtain,
 )
+from paxos_ray.handles.rate_values import plain_arguments
 from paxos_ray.handles.standard import ChangeMethod, P, QueryMethod, R, StandardCall
 from paxos_ray.handles.steps import NotSent, Steps, answer_to, ask, has_time, send, wait, wait_async
 from paxos_ray.machines.errors import InvalidArguments, NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.standard.rate_arguments import (
-    PAUSE,
-    PERIOD,
     Amount,
     EarlierForms,
     Key,
@@ -33,8 +31,7 @@ from paxos_ray.machines.standard.rate_arguments import (
 )
 from paxos_ray.machines.standard.rate_limiter import RateLimiter as Machine
 from paxos_ray.machines.standard.rate_receipts import Receipt
-from paxos_ray.machines.values.argument_kinds import ArgumentKind
-from paxos_ray.machines.values.checks import Duration, native
+from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import IslandError, OutcomeUnknown, TimedOut, UpgradeNeeded
 
 
@@ -51,60 +48,30 @@ class Rate(NamedTuple):
 
 
 class _TakesPeriod(ChangeMethod[P, R]):
-    """A method that accepts more at `Feature.SEVERAL_QUOTAS`, or that takes durations.
+    """A method with amounts or durations, some of which need `Feature.SEVERAL_QUOTAS`.
 
-    The machine receives durations as seconds. Pickled methods refer to this class by name.
+    Pickled methods refer to this class by name.
     """
 
     def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        plain = [
-            dict(arg) if isinstance(arg, Mapping) else arg for arg in self.in_order(args, kwargs)
-        ]
-        if plain and self.name == "pause":
-            plain[0] = self._seconds("duration_s", plain[0], PAUSE)
-        elif plain and self.name in ("configure", "resize"):
-            plain = self._with_periods(plain)
-        return super().arguments(client, tuple(plain), {})
+        return super().arguments(
+            client, plain_arguments(self.name, self.in_order(args, kwargs)), {}
+        )
 
     def level_for(self, arguments: tuple[Any, ...]) -> int:
-        with suppress(InvalidArguments, KeyError):
+        try:
             EarlierForms.changes[self.name].check(arguments)
-            return Feature.RATE_LIMITERS
-        return Feature.SEVERAL_QUOTAS
-
-    def _with_periods(self, arguments: list[Any]) -> list[Any]:
-        """Convert the arguments of `configure` or `resize`."""
-        match arguments:
-            case [(rate, period)] | [(rate, period), None]:
-                return [rate, self._seconds("period_s", period, PERIOD)]
-            case [dict(quotas), *rest]:
-                for name, quota in quotas.items():
-                    if isinstance(quota, tuple | list) and len(quota) == 2:
-                        subject = f"the period of {name!r}"
-                        quotas[name] = quota[0], self._seconds(subject, quota[1], PERIOD)
-                return [quotas, *rest]
-            case [rate, period] if period is not None:
-                return [rate, self._seconds("period_s", period, PERIOD)]
-            case [rate] | [rate, None] if type(native(rate)) is int:
-                raise InvalidArguments(f"{self.name}: a rate needs period_s, or use a dict of them")
-        return arguments
-
-    def _seconds(self, subject: str, duration: Any, kind: ArgumentKind) -> Any:
-        value = duration.total_seconds() if isinstance(duration, timedelta) else native(duration)
-        if type(value) in (int, float, str) and not kind.fits(value):
-            raise InvalidArguments(
-                f"{self.name}: {subject} must be {kind.description}, not {value!r:.40}"
-            )
-        return value
+        except (InvalidArguments, KeyError):
+            return Feature.SEVERAL_QUOTAS
+        return Feature.RATE_LIMITERS
 
 
 class _AwaitsOffer(ChangeMethod[P, R]):
     """A form of `acquire`, whose errors name the method that the user called."""
 
     def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        claim_ms, amount, key = args
-        plain = dict(amount) if isinstance(amount, Mapping) else amount
-        accepted, _ = Machine.changes["acquire"].accept((plain, key))
+        claim_ms, *rest = args
+        accepted, _ = Machine.changes["acquire"].accept(plain_arguments("acquire", tuple(rest)))
         return claim_ms, *accepted
 
 
@@ -122,7 +89,8 @@ class RateLimiter(GrantingHandle):
 
     A grant counts until one period after `acquire` returns, even if a failover delayed its
     response. The limiter cannot see delays after that, so call it just before each request. If the
-    process dies as it receives a grant, the period begins three seconds later.
+    process dies as it receives a grant, the period begins three seconds later, or after the next
+    start if it embeds the island.
 
     A grant may count for up to 2% longer, plus 1 ms, because grants that are close together are
     counted as a batch. Downtime and clock changes are handled as for a `Limit`, and a restored
@@ -142,6 +110,7 @@ class RateLimiter(GrantingHandle):
     configure = _TakesPeriod(Machine.configure)
     resize = _TakesPeriod(Machine.resize)
     pause = _TakesPeriod(Machine.pause)
+    resume = ChangeMethod(Machine.resume)
     cancel = ChangeMethod(Machine.cancel)
 
     limit = QueryMethod(Machine.limit)
@@ -170,7 +139,7 @@ class RateLimiter(GrantingHandle):
 
         Args:
             amount: How much of the quota to use. Defaults to 1. For named quotas, pass a dict of
-                amounts, which are granted together. A request for nothing never waits.
+                amounts, which are granted together. A request for 0 does not queue.
             key: A string, integer or UUID that selects separate quotas with the full rates, such as
                 for each user. By default, uses the quotas that all requests without a key share.
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
@@ -195,12 +164,17 @@ class RateLimiter(GrantingHandle):
 
         Args:
             amount: How much of the quota to use. Defaults to 1. For named quotas, pass a dict of
-                amounts, which are granted together. A request for nothing never waits.
+                amounts, which are granted together. A request for 0 does not queue.
             key: A string, integer or UUID that selects separate quotas with the full rates, such as
                 for each user. By default, uses the quotas that all requests without a key share.
             timeout_s: Maximum time to wait, in seconds. By default, waits forever.
         """
         return await wait_async(self._acquire(amount, key), timeout_s)
+
+    @staticmethod
+    def _load_grant(parts: tuple[RateLimiter, tuple[Any, ...] | None]) -> RateGrant:
+        """Load a pickled grant. Stored pickles refer to this method."""
+        return RateGrant(*parts)
 
     def _acquire(self, amount: Amount, key: Key) -> Steps[RateGrant]:
         while True:
@@ -241,9 +215,7 @@ class RateGrant:
         return f"RateGrant({f'{amounts!r} ' if amounts else ''}from {self._limiter!r})"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        if self._receipt is None:  # the previous release, whose `acquire` returns None, may load it
-            return type(None), ()
-        return RateGrant, (self._limiter, self._receipt)
+        return _GrantLoader(), ((self._limiter, self._receipt),)
 
     def settle(self, used: Amount, *, timeout_s: Duration | None = None) -> None:
         """Report the true amount, and refund or charge the difference.
@@ -263,9 +235,9 @@ class RateGrant:
 
         #### Very late settlements
 
-        A grant refunds nothing after its island was restored or its limiter was retired. The
-        limiter remembers the settlements of at least its last million requests. An older grant
-        refunds nothing, and each of its settlements charges the excess.
+        A grant refunds nothing after its island was restored, and settling it does nothing after
+        its limiter was retired. The limiter remembers the settlements of at least its last million
+        requests. An older grant refunds nothing, and each of its settlements charges the excess.
         """
         wait(self._settle(used), timeout_s)
 
@@ -288,11 +260,27 @@ class RateGrant:
         while True:
             try:
                 yield from ask(self._limiter._settle, self._receipt, used)  # noqa: SLF001
+            except NotHeld:  # the limiter was retired
+                return
             except (NotSent, OutcomeUnknown):
                 if not (yield from has_time()):
                     raise
             else:
                 return
+
+
+class _GrantLoader:
+    """Pickles as `RateLimiter._load_grant`, or else as a function that returns None.
+
+    `acquire` returned None in 0.17, whose clients and hosts may still receive its result.
+    """
+
+    def __call__(self, parts: Any) -> RateGrant:
+        return RateGrant(*parts)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The `inspect` method of 0.17 would fail on a `getattr` with a default.
+        return getattr_static, (RateLimiter, "_load_grant", {}.get)
 
 
 class _QuotaSpec(RequestSpec[None]):

@@ -13,7 +13,7 @@ from pydantic import AliasChoices, ConfigDict, Field, PydanticUserError, TypeAda
 from pydantic.fields import FieldInfo
 from typing_extensions import TypedDict
 
-from paxos_ray import InvalidArgument
+from paxos_ray import InvalidArgument, RateGrant
 from paxos_ray.http.problems import NotJson
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.tenant_keys import TenantKeys, is_blank
@@ -152,6 +152,8 @@ def encoded(
     value: Any, adapter: TypeAdapter[Any] = ANY, shown: Callable[[Any], Any] = lambda value: value
 ) -> bytes:
     """Serialize `shown(value)` as JSON. Raises `NotJson`."""
+    if isinstance(value, RateGrant):  # `acquire` used to return None
+        value = None
     try:
         try:
             return adapter.dump_json(shown(value), by_alias=True, warnings="error")

@@ -13,6 +13,7 @@ from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from uuid import UUID
 
+import numpy as np
 import pytest
 
 import paxos_ray
@@ -89,7 +90,9 @@ def test_the_rate_is_configured_like_a_semaphores_permits(island: Any, tokens: A
 def test_bad_input_changes_nothing(island: Any, tokens: Any) -> None:
     for call, message in (
         (lambda: tokens.acquire(11), "11 exceeds the rate of 10 per 60 s"),
-        (lambda: tokens.acquire(0.5), "amount must be an integer of at least 0"),
+        (lambda: tokens.acquire(0.5), "amount must be a whole number of at least 0, not 0.5"),
+        (lambda: tokens.acquire({"a": None}), r"amount\['a'\] must be a whole .* not None"),
+        (lambda: tokens.resize({"a": Rate("5", 1)}), "rate of 'a' must be a whole .* not '5'"),
         (lambda: tokens.acquire(key=7.0), "key must be a string, an integer"),
         (lambda: tokens.acquire({"tokens": 1}), "has no quota 'tokens': pass an amount such as 1"),
         (lambda: tokens.pause("30"), "from 0 to 366 days, not '30'"),
@@ -97,7 +100,7 @@ def test_bad_input_changes_nothing(island: Any, tokens: Any) -> None:
         (lambda: tokens.resize(5, 0.0001), "from 1 ms to 366 days, not 0.0001"),
         (lambda: tokens.resize(5, timedelta(days=400)), "to 366 days, not 34560000"),
         (lambda: island.rate_limiter("new", {"a": Rate(1, 0.0)}), "period of 'a' must be .* 0.0"),
-        (lambda: island.rate_limiter("new", {"a": 5}), r"like .*Rate\(900, 60\)"),
+        (lambda: island.rate_limiter("new", {"a": 5}), r"'a' must be a Rate.*, not 5"),
         (lambda: island.rate_limiter("new", {"a": Rate(5, 1)}, period_s=1), "without period_s"),
         (lambda: island.rate_limiter("new").pause(1), "has no rate"),
         (lambda: island.rate_limiter("new").acquire(), "has no rate"),
@@ -306,3 +309,37 @@ class Chat:
 def test_each_attempt_of_a_step_settles_its_own_grant(island: Any, tokens: Any) -> None:
     island.actors("chats", Chat)[1].reply.start(tokens).result(SOON_S)
     assert tokens.available() == 10 - 2 - 3 * 1
+
+
+def test_ordinary_values_in_other_spellings(island: Any) -> None:
+    class Id(UUID):
+        pass
+
+    llm = island.rate_limiter("llm", {"tokens": Rate(9e4, 60)})
+    llm.acquire({"tokens": np.ceil(5.2)}, key=Id(int=7)).settle({"tokens": 4.0})
+    llm.pause(-0.2, key=Id(int=7))  # the API's reset time has just passed
+    assert llm.available(Id(int=7)) == {"tokens": 89_996}
+
+
+def test_settling_after_retirement_does_nothing(island: Any, tokens: Any) -> None:
+    grant = tokens.acquire()
+    island.retire("llm")
+    grant.settle(5)
+    assert island.objects() == {}
+
+
+class Reserver:
+    def reserve(self, tokens: RateLimiter) -> None:
+        self.grant = tokens.acquire(8)
+
+    def finish(self) -> None:
+        self.grant.settle(3)
+
+
+def test_an_actor_can_store_a_grant(island: Any, tokens: Any) -> None:
+    reservers = island.actors("reservers", Reserver)
+    reservers[1].reserve(tokens)
+    island.kill_hosts()
+    assert repr(reservers.inspect(1).attributes["grant"]).startswith("RateLimiter._load_grant(")
+    reservers[1].finish()
+    assert tokens.available() == 7

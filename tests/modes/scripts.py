@@ -76,6 +76,7 @@ _WRITTEN_SETUPS = {
     "queue.revive": (_TAKE_AND_BURY, ()),
     "queue.drop": (_TAKE_AND_BURY, ()),
     "queue.collect": ([Call("request", ("question",))], (NumberFrom("request"), True)),
+    "rate_limiter.resume": ([Call("pause", (3600,))], ()),
     "barrier.lift": ([Call("hold")], ()),
 }
 """The extra calls and the arguments for methods that need more than their role implies."""

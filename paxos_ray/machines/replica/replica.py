@@ -198,8 +198,12 @@ class Replica:
         if self.clock is not None and self.level >= Feature.WALL_CLOCK_RATES:
             former_offset_ms, _ = self.clock
             before = self._clock_source
-            is_restart = before[:1] != source[:1] and any(id in before[1:] for id in source[1:])
-            jump = ClockJump(setting.offset_ms - former_offset_ms, self.last_stamp, is_restart)
+            jump = ClockJump(
+                setting.offset_ms - former_offset_ms,
+                self.last_stamp,
+                is_same_machine=any(id in before[1:] for id in source[1:]),
+                is_same_process=before[:1] == source[:1],
+            )
             self._objects.note_clock_jump(jump)
         self._clock_source = source
         self.clock = (setting.offset_ms, setting.seed)

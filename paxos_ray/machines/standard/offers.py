@@ -100,4 +100,4 @@ class Offers:
 
 def earliest(*stamps: int | None) -> int | None:
     """Return the earliest of the stamps that are not None."""
-    return min((stamp for stamp in stamps if stamp is not None), default=None)
+    return min([stamp for stamp in stamps if stamp is not None], default=None)

@@ -17,7 +17,7 @@ from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.standard.base import Standard
 from paxos_ray.machines.standard.method_spec import change
 from paxos_ray.machines.standard.rate_clock import MAX_PERIOD_S, MIN_PERIOD_S
-from paxos_ray.machines.values.argument_kinds import FLAG, POSITIVE, TEXT, ArgumentKind
+from paxos_ray.machines.values.argument_kinds import FLAG, POSITIVE, TEXT, ArgumentKind, maybe
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.machines.values.reprs import describe_number
 
@@ -48,7 +48,9 @@ PAUSE: Final = ArgumentKind(
 KEY: Final = ArgumentKind(
     "a string, an integer of at most 64 bits, or a UUID",
     lambda value: type(value) in (str, UUID) or (type(value) is int and abs(value) < _OFFSET),
+    depth=1,  # so that a subclass of UUID is converted
 )
+OPTIONAL_KEY: Final = maybe(KEY)._replace(depth=KEY.depth)
 _NAMED: Final = ArgumentKind(
     "a dict with names as its keys",
     lambda value: (
@@ -59,9 +61,10 @@ _NAMED: Final = ArgumentKind(
 )
 AMOUNT: Final = ArgumentKind(
     'an integer of at least 0, or a dict of them by quota, such as {"tokens": 500}',
-    lambda value: all(
-        type(amount) is int and amount >= 0
-        for amount in (value.values() if _NAMED.fits(value) else [value])
+    lambda value: (
+        value >= 0
+        if type(value) is int
+        else _NAMED.fits(value) and all(type(each) is int and each >= 0 for each in value.values())
     ),
     depth=1,
 )

@@ -31,12 +31,14 @@ Without this limit, a clock that was once a year ahead would hide all later down
 class ClockJump(NamedTuple):
     """A change of the log's wall clock at `stamp`, backward if `ms` is negative.
 
-    `is_restart` means that a new process read the same machine's clock, so there is no skew.
+    If both readings come from the same machine, skew plays no part. A jump between two of its
+    processes is a restart.
     """
 
     ms: int
     stamp: int
-    is_restart: bool = False
+    is_same_machine: bool = False
+    is_same_process: bool = False
 
 
 class RateClock(NamedTuple):
@@ -60,10 +62,10 @@ class RateClock(NamedTuple):
 
     def after_jump(self, jump: ClockJump) -> RateClock:
         """Return the clock after a wall-clock jump."""
-        jump_ms, stamp, is_restart = jump
-        allowance_ms = _DRIFT_MS if is_restart else _SKEW_MS
-        if abs(jump_ms) <= allowance_ms:
+        jump_ms, stamp, is_same_machine, is_same_process = jump
+        if abs(jump_ms) <= (_DRIFT_MS if is_same_machine else _SKEW_MS):
             return self
+        allowance_ms = _DRIFT_MS if is_same_machine and not is_same_process else _SKEW_MS
         setback_ms = self.setback_ms if stamp < self.setback_stamp + _SETBACK_LIFETIME_MS else 0
         gain_ms = jump_ms - setback_ms
         return RateClock(

@@ -33,7 +33,7 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import ConfiguredOtherwise, InvalidArguments
+from paxos_ray.machines.errors import ConfiguredOtherwise, InvalidArguments, NotHeld
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import unqualified
 from paxos_ray.machines.paging.paged_map import Pages
@@ -54,6 +54,7 @@ from paxos_ray.machines.standard.rate_arguments import (
     ALL_KEYS,
     AMOUNT,
     KEY,
+    OPTIONAL_KEY,
     PAUSE,
     PERIOD,
     RATES,
@@ -176,17 +177,21 @@ class RateLimiter(Standard):
         """Replace the rate or all of the quotas, and return the previous `limit`.
 
         Grants that still count do so toward their quota's new rate and period, and a quota with a
-        new name starts unused. A waiting request fails if it exceeds the new rate or needs a quota
-        that was removed.
+        new name starts unused. If a period grows, earlier requests can no longer be refunded. A
+        waiting request fails if it exceeds the new rate or needs a quota that was removed.
 
         Args:
-            rate: The total amount to grant for each key in any window of `period_s`. For several
-                quotas, pass a dict with a `Rate` for each name instead.
+            rate: The total amount to grant for each key in any window of `period_s`. For named
+                quotas, pass a dict with a `Rate` for each one that the limiter should have.
             period_s: The length of the window, in seconds, from 1 ms to 366 days.
         """
         before, rates = self.limit(), rates_in(rate, period_s)
         if rates == self._rates():
             return before
+        if UNNAMED in rates and self._quotas and UNNAMED not in self._quotas:
+            raise InvalidArguments(
+                f"the rate limiter has named quotas: pass a dict like {before!r} to resize"
+            )
         if not self._quotas and context.level >= Feature.SEVERAL_QUOTAS:
             self._created = context.position.government, context.position.entry
         limit = as_given({name: (rate, ms / 1000) for name, (rate, ms) in rates.items()})
@@ -198,6 +203,8 @@ class RateLimiter(Standard):
             name: self._quotas.get(name) or Quota(*rates[name], self._last) for name in rates
         }
         for name, quota in self._quotas.items():
+            if rates[name][1] > quota.period_ms and context.level >= Feature.SEVERAL_QUOTAS:
+                quota.after_ticket = self._last
             quota.rate, quota.period_ms = rates[name]
         for _, ticket in list(self._queues):
             if any(amount > rates[name][0] for name, amount in self._request(ticket).amounts):
@@ -226,7 +233,7 @@ class RateLimiter(Standard):
         is_granted = not amounts or (self._is_next(stored) and self._fits(stored, amounts))
         if not is_granted and not wait:
             return False, None, self.estimate(context, amount, key)
-        if amounts:
+        if not context.may_grow:
             self._check_space(context, stored)
         self._last += 1
         size = amount if amounts and isinstance(amount, int) else amounts
@@ -311,17 +318,22 @@ class RateLimiter(Standard):
     @since_level(Feature.SEVERAL_QUOTAS)
     @change(roles.MANAGE, receipt=RECEIPT, used=AMOUNT)
     def settle(self, context: Context, receipt: Fields, used: Amount) -> None:
-        """Refund or charge the difference between a grant and what was `used`, at most once."""
+        """Refund or charge the difference between a grant and what was `used`, at most once.
+
+        Raises:
+            NotHeld: The limiter that made the grant was retired.
+        """
         ticket, key, amounts, position, claimed_ms = Receipt._make(receipt)
+        if not self._quotas or position < self._created:
+            raise NotHeld("the rate limiter that made this grant was retired")
         granted = dict(amounts)
         true_amounts = by_quota(used) if used else dict.fromkeys(granted, 0)
         self._check_names(name for name in true_amounts if name not in granted)
-        # A restored island reuses the tickets that it lost, as does a limiter that is recreated.
-        series = 0 if position < self._created else 1 + position[0] // EPOCH
-        settlement = self._settled.add(series, ticket)
+        epoch = position[0] // EPOCH  # a restored island reuses the tickets that it lost
+        settlement = self._settled.add(epoch, ticket)
         if settlement is Settlement.REPEATED:
             return
-        is_current = series == 1 + context.position.government // EPOCH
+        is_current = epoch == context.position.government // EPOCH
         if is_current and ticket in self._requests and self._request(ticket).stage == CLAIMED:
             self._use(context, ticket)  # another process settles it before its report arrives
         may_refund = is_current and settlement is Settlement.FIRST
@@ -335,12 +347,12 @@ class RateLimiter(Standard):
         self._serve(context, key)
 
     @since_level(Feature.SEVERAL_QUOTAS)
-    @change(roles.MANAGE, duration_s=PAUSE, key=maybe(KEY))
+    @change(roles.MANAGE, duration_s=PAUSE, key=OPTIONAL_KEY)
     def pause(self, context: Context, duration_s: Duration, key: Key | None = None) -> None:
-        """Grant nothing to any process for a while, for example after a `Retry-After` header.
+        """Stop granting requests from all processes, for example after a `Retry-After` header.
 
-        Waiters keep their order, and grants that were already made stay valid. A pause never
-        shortens an earlier one.
+        Waiters keep their order. A grant that is already on its way to a caller stays valid. A
+        pause never shortens an earlier one, so use `resume` for that.
 
         Args:
             duration_s: How long to pause, in seconds, up to 366 days.
@@ -357,6 +369,23 @@ class RateLimiter(Standard):
             end = context.stamp + duration_ms + 1  # stamps are rounded down
             wall_ms = None if context.clock is None else end + context.clock[0]
             self._pauses.extend(stored, self._clock.time_at(end), wall_ms)
+
+    @since_level(Feature.SEVERAL_QUOTAS)
+    @change(roles.MANAGE, key=OPTIONAL_KEY)
+    def resume(self, context: Context, key: Key | None = None) -> bool:
+        """End a pause early, and return whether there was one.
+
+        Args:
+            key: The key that was passed to `pause`. By default, ends the pause of all keys.
+
+        Raises:
+            InvalidArguments: The key is invalid, or the limiter has no rate.
+        """
+        self._check_names(())
+        stored = ALL_KEYS if key is None else stored_key(key)
+        was_paused = self._pauses.remove(stored)
+        self._serve_resumed(context, [stored])
+        return was_paused
 
     @query()
     def limit(self) -> Any:
@@ -464,9 +493,9 @@ class RateLimiter(Standard):
 
     def due(self) -> int | None:
         """Return the stamp at which the next use, pause or offer ends, or None."""
-        time_ms = earliest(self._pauses.due(), *(quota.due() for quota in self._quotas.values()))
-        stamp = None if time_ms is None else self._clock.stamp_at(time_ms)
-        return earliest(stamp, self._offers.due(), self._claims.due())
+        times = self._pauses.due(), *map(Quota.due, self._quotas.values())
+        stamps = [self._clock.stamp_at(time_ms) for time_ms in times if time_ms is not None]
+        return earliest(*stamps, self._offers.due(), self._claims.due())
 
     def tick(self, context: Context) -> None:
         """End lapsed offers, old uses and pauses, and serve their keys."""
@@ -480,11 +509,7 @@ class RateLimiter(Standard):
         now_ms = self._clock.time_at(context.stamp)
         for quota in self._quotas.values():
             quota.expire(now_ms, partial(self._serve, context))
-        resumed = self._pauses.take_ended(now_ms)
-        if ALL_KEYS in resumed:
-            resumed = list(dict.fromkeys(key for key, _ in self._queues))
-        for key in resumed:
-            self._serve(context, key)
+        self._serve_resumed(context, self._pauses.take_ended(now_ms))
 
     def snapshot(self) -> Any:
         """Return the form of `Feature.RATE_LIMITERS`, plus a dict if any later parts are in use."""
@@ -556,6 +581,9 @@ class RateLimiter(Standard):
 
     def _checked(self, amount: Amount) -> Amounts:
         """Return a request's amounts, or raise `InvalidArguments` if it can never be granted."""
+        only = self._quotas.get(UNNAMED)
+        if only is not None and isinstance(amount, int) and 0 < amount <= only.rate:
+            return ((UNNAMED, amount),)  # the usual case
         amounts = by_quota(amount)
         self._check_names(amounts if amount else ())  # 0 suits any quotas
         wanted = tuple((name, each) for name, each in amounts.items() if each)
@@ -570,7 +598,7 @@ class RateLimiter(Standard):
 
     def _check_space(self, context: Context, key: str) -> None:
         """Raise `IslandFull` rather than add another key to many."""
-        if context.may_grow or context.level < Feature.SEVERAL_QUOTAS or key in ("", ALL_KEYS):
+        if context.level < Feature.SEVERAL_QUOTAS or key in ("", ALL_KEYS):
             return
         tables: list[Pages[str, Any]] = [quota.usage for quota in self._quotas.values()]
         tables.append(self._pauses.ends)
@@ -589,7 +617,8 @@ class RateLimiter(Standard):
 
     def _is_next(self, key: str) -> bool:
         """Return whether only the quotas could make a new request wait."""
-        return not self._pauses.end_ms(key) and next(self._waiting_for(key), None) is None
+        has_waiters = bool(self._queues) and next(self._waiting_for(key), None) is not None
+        return not (has_waiters or self._pauses.end_ms(key))
 
     def _fits(self, key: str, amounts: Amounts) -> bool:
         return all(amount <= self._quotas[name].free(key) for name, amount in amounts)
@@ -605,6 +634,10 @@ class RateLimiter(Standard):
             self._count(request, counted=1, waiting=-1)
             self._offers.make(ticket, context.stamp)
             context.publish((GRANTED, ticket), ticket)
+
+    def _serve_resumed(self, context: Context, keys: list[str]) -> None:
+        for key in dict.fromkeys(key for key, _ in self._queues) if ALL_KEYS in keys else keys:
+            self._serve(context, key)
 
     def _leave_quotas(self, context: Context, kept: Container[str]) -> None:
         """Cancel the requests that need other quotas. Claimed ones still count toward these."""
@@ -659,8 +692,9 @@ class RateLimiter(Standard):
     def _use(self, context: Context, ticket: int) -> None:
         """Start the period of a claimed request."""
         request = self._end(context, ticket, GONE)
+        now_ms = self._clock.time_at(context.stamp)
         for name, amount in request.amounts:
-            self._quotas[name].use(request.key, amount, self._clock.time_at(context.stamp))
+            self._quotas[name].use(request.key, amount, now_ms)
 
     def _count(self, request: Request, counted: int = 0, waiting: int = 0) -> None:
         """Add the request's amounts to its key's totals, times these factors."""

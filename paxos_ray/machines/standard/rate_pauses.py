@@ -30,12 +30,16 @@ class Pauses:
 
     def extend(self, key: str, end_ms: int, wall_ms: int | None) -> None:
         """Pause a key until this time, unless it is already paused for longer."""
-        if (before := self.ends.get(key)) is not None:
-            if before[0] >= end_ms:
-                return
-            del self.by_time[before[0], key]
-        self.ends[key] = end_ms, wall_ms
-        self.by_time[end_ms, key] = None
+        if key not in self.ends or self.ends[key][0] < end_ms:
+            self.remove(key)
+            self.ends[key] = end_ms, wall_ms
+            self.by_time[end_ms, key] = None
+
+    def remove(self, key: str) -> bool:
+        """End a key's pause, and return whether it had one."""
+        if (end := self.ends.pop(key, None)) is not None:
+            del self.by_time[end[0], key]
+        return end is not None
 
     def due(self) -> int | None:
         """Return the time at which the next pause ends, or None."""
@@ -43,10 +47,11 @@ class Pauses:
 
     def take_ended(self, now_ms: int) -> list[str]:
         """Remove pauses that have ended, and return their keys."""
-        ended = list(islice(self.by_time.items(None, (now_ms + 1, "")), MAX_ENDED_PER_ENTRY))
-        for (end_ms, key), _ in ended:
-            del self.by_time[end_ms, key], self.ends[key]
-        return [key for (_, key), _ in ended]
+        ended = islice(self.by_time.items(None, (now_ms + 1, "")), MAX_ENDED_PER_ENTRY)
+        keys = [key for (_, key), _ in ended]
+        for key in keys:
+            self.remove(key)
+        return keys
 
     def load(self, ends: Any) -> None:
         """Add the `ends` from a snapshot. A malformed snapshot may raise any exception."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import islice
 from sys import maxsize
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard.base import MAX_ENDED_PER_ENTRY, natural
@@ -20,10 +20,14 @@ class Usage(NamedTuple):
     waiting: int = 0
 
 
+_IDLE: Final = Usage()
+
+
 class Quota:
     """At most `rate` for each key in any window of `period_ms`. All times are a `RateClock`'s.
 
-    Only tickets above `after_ticket` count toward it, because it did not exist for the others.
+    Only tickets above `after_ticket` can be refunded. For the others, the quota did not exist, or
+    its period was shorter and may be over.
     """
 
     __slots__ = ("after_ticket", "by_time", "period_ms", "rate", "usage", "uses")
@@ -44,7 +48,7 @@ class Quota:
 
     def usage_of(self, key: str) -> Usage:
         """Return a key's totals."""
-        usage: Usage = self.usage.get(key, Usage())
+        usage: Usage = self.usage.get(key, _IDLE)
         return usage
 
     def free(self, key: str) -> int:
@@ -53,7 +57,7 @@ class Quota:
 
     def count(self, key: str, counted: int = 0, waiting: int = 0) -> None:
         """Add to a key's totals. An idle key takes no space."""
-        before = self.usage_of(key)
+        before = self.usage.get(key, _IDLE)
         usage = Usage(before.counted + counted, before.waiting + waiting)
         if any(usage):
             self.usage[key] = usage

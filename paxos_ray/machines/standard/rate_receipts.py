@@ -45,16 +45,16 @@ class Settled:
     __slots__ = ("_floor", "_rows")
 
     def __init__(self) -> None:
-        self._rows: dict[tuple[int, int], int] = {}  # bits, by the tickets' series and row number
+        self._rows: dict[tuple[int, int], int] = {}  # bits, by the log's epoch and row number
         self._floor: tuple[int, int] | None = None  # the highest row that was dropped
 
     def __bool__(self) -> bool:
         return bool(self._rows)
 
-    def add(self, series: int, ticket: int) -> Settlement:
+    def add(self, epoch: int, ticket: int) -> Settlement:
         """Record a settlement, and return whether there was an earlier one."""
         number, bit = divmod(ticket, _TICKETS_PER_ROW)
-        row = series, number
+        row = epoch, number
         if self._floor is not None and row <= self._floor:
             return Settlement.UNKNOWN
         bits = self._rows.get(row, 0)

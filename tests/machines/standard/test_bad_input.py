@@ -149,6 +149,7 @@ BAD: dict[str, dict[str, list[tuple[Any, ...]]]] = {
         "estimate": [(), (-1, ""), (1, None)],
         **{key: [(), *((t,) for t in TOKEN)] for key in ("claim", "collect", "report", "cancel")},
         "pause": [(), (-1,), ("1",), (float("nan"),), (4e7,), (1, 1.0)],
+        "resume": [(1.0,), (1, 1)],
         "settle": [
             *((None, 1), ((1, "", (), (2, 1)), 1), ((1, "", (("", -1),), (2, 1), 0), 1)),
             *(((1, "", (("", 2),), (2, 1), 0), used) for used in (-1, 1.0, {"other": 1})),

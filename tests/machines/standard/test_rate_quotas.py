@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from paxos_ray import InvalidArguments, IslandFull
+from paxos_ray import InvalidArguments, IslandFull, NotHeld
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH
 from paxos_ray.machines import LEVEL, Context, encode_raise
@@ -84,9 +84,12 @@ def test_a_waiter_for_the_only_quota_is_not_served_by_named_ones(ann):
     _, ticket, _ = ann.change("acquire", 10)
     ann.change("resize", QUOTAS)
     assert states(ann, ticket) == "gone"
-    ann.change("resize", 10, 1)
-    ann.at(1)
-    assert ann.read("available") == 10
+
+
+def test_a_single_rate_does_not_replace_named_quotas(llm):
+    with pytest.raises(InvalidArguments, match="has named quotas"):
+        llm.change("resize", 10, 1)
+    assert llm.read("limit") == QUOTAS
 
 
 @pytest.mark.parametrize(
@@ -132,6 +135,16 @@ def test_a_late_refund_takes_nothing_from_later_grants(ann):
     assert ann.read("available") == 0
 
 
+def test_a_longer_period_does_not_revive_a_late_refund(ann):
+    early = ann.use(10)
+    ann.at(1_001)
+    ann.change("resize", 10, 60)
+    ann.use(10)
+    ann.log.replica = ann.twin()
+    ann.change("settle", early, 0)
+    assert ann.read("available") == 0
+
+
 def test_a_refund_leaves_later_grants_their_whole_period(ann):
     early = ann.use(5)
     ann.at(500)
@@ -157,14 +170,15 @@ def test_another_process_can_settle_before_the_report_arrives(ann, log):
     assert ann.read("usage") == [("", 4, 0)]
 
 
-def test_a_grant_of_a_retired_limiter_refunds_nothing_and_settles_no_other(ann):
+def test_a_grant_of_a_retired_limiter_does_not_affect_its_successor(ann):
     old = ann.use(10)
     ann.send((REGISTRY, "retire", ("x",)))
     ann.change("configure", 10, 1)
     new = ann.use(10)
     assert old[0] == new[0], "the ticket is reused"
-    ann.change("settle", old, 0)
-    assert ann.read("available") == 0
+    for used in (0, 20):
+        with pytest.raises(NotHeld):
+            ann.change("settle", old, used)
     ann.change("settle", new, 4)
     assert ann.read("available") == 6
 
@@ -257,6 +271,17 @@ def test_a_paused_key_stops_no_other_and_outlasts_a_shorter_pause_of_all(ann):
     assert states(ann, ticket) == "granted"
 
 
+def test_resuming_ends_only_the_named_pause(ann):
+    ann.change("pause", 3_600)
+    ann.change("pause", 3_600, 7)
+    tickets = [ann.change("acquire", 1, key)[1] for key in ("", 7)]
+    assert [ann.change("resume"), ann.change("resume")] == [True, False]
+    assert states(ann, *tickets) == "granted waiting"
+    ann.change("resume", 7)
+    ann.at(1)
+    assert states(ann, *tickets) == "granted granted"
+
+
 def test_a_request_for_nothing_never_waits_and_can_be_charged(ann):
     ann.use(10)
     ann.change("acquire", 1)
@@ -284,12 +309,11 @@ def test_a_full_island_rejects_only_a_new_key_among_many(ann):
     idle = ann.use(0, "idle")
     for key in range(1_001):
         ann.use(1, key)
-    for call in (("acquire", 1, "new"), ("pause", 1, "new")):
+    for call in (("acquire", 1, "new"), ("acquire", 0, "new"), ("pause", 1, "new")):
         with pytest.raises(IslandFull):
             ann.change(*call)
     ann.use(1)
     ann.use(1, 5)
-    ann.use(0, "new")
     ann.change("settle", idle, 3)
     ann.change("pause", 1, 5)
     ann.change("pause", 1)
@@ -321,3 +345,17 @@ def test_only_a_restart_on_the_same_machine_counts_in_full(ann, source, counts):
     assert ann.read("available") == 0, "the log's clock may have lagged behind the leader's"
     ann.at(51)
     assert ann.read("available") == (10 if counts else 0)
+
+
+@pytest.mark.parametrize("is_undone_before", [False, True])
+def test_a_restart_does_not_count_a_corrected_setback_as_downtime(ann, is_undone_before):
+    process, restarted = (b"process", b"boot"), (b"new process", b"boot")
+    ann.log.append(encode_clock(50_000, SEED, process))
+    ann.use(10)
+    ann.log.append(encode_clock(0, SEED, process))
+    if is_undone_before:
+        ann.log.append(encode_clock(50_000, SEED, process))
+    ann.log.append(encode_clock(50_000, SEED, restarted))
+    assert ann.read("available") == 0
+    ann.log.append(encode_clock(52_000, SEED, process))
+    assert ann.read("available") == 10
