@@ -116,7 +116,7 @@ class FrozenServer:
         self._citizen._ticked_at = -inf
         self._tick()
 
-    def _set_clock(self, now: int) -> bool:
+    def _set_clock(self, now: int, level: int) -> bool:
         if self._has_set_clock:
             return False
         state = self._citizen.state
