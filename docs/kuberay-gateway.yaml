@@ -1,4 +1,4 @@
-# Gateways for an island on the cluster of kuberay.yaml: docs/gateway.md.
+# Gateways for an island on the cluster of kuberay.yaml or kuberay-stored.yaml: docs/gateway.md.
 #
 # First create their secret, which must be the island's if it has one, and a certificate for the
 # name shop-gateway. A certificate from cert-manager has the same three files.
@@ -29,9 +29,11 @@ spec:
           # Each pod joins the cluster as a node without CPUs, which islands avoid. It is not part of
           # a worker group, so that Kubernetes restarts it and the cluster does not wait for it.
           # Ray's autoscaler ignores such nodes, and logs a warning about them.
+          # Ray can place any actor with num_cpus=0 here, so its workers must not inherit the secret.
           command: [bash, -c]
           args:
             - >-
+              env -u PAXOS_RAY_SECRET
               ray start --address=paxos-ray-head-svc:6379 --num-cpus=0 --object-store-memory=500000000
               && exec paxos-ray gateway shop --listen=0.0.0.0 --port=7450
               --certificate=/etc/gateway/tls.crt --private-key=/etc/gateway/tls.key

@@ -1,4 +1,4 @@
-# Web servers for an island on the cluster of kuberay.yaml: docs/deployment.md, "On Kubernetes".
+# Web servers that use the gateways of kuberay-gateway.yaml: docs/deployment.md, "On Kubernetes".
 #
 # First launch the island, deploy its class, and prepare kuberay-gateway.yaml. Then create the
 # bearer token for HTTP clients:

@@ -1,4 +1,4 @@
-# One image for the pods of kuberay.yaml and kuberay-web.yaml. From the root of this checkout:
+# One image for all pods in the example manifests. Build it from the root of this checkout:
 #     docker build -f docs/kuberay.Dockerfile -t registry.example.com/paxos-ray:0.1 .
 FROM rayproject/ray:2.60.0-py311
 

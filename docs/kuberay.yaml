@@ -1,10 +1,11 @@
-# A Ray cluster for islands, on Kubernetes by KubeRay: docs/deployment.md, "On Kubernetes".
+# A Ray cluster for in-memory islands: docs/deployment.md, "On Kubernetes". For a stored island, use
+# kuberay-stored.yaml instead.
 #
-# KubeRay 1.6 or newer. Before the first `kubectl apply -f docs/kuberay.yaml`:
+# Requires KubeRay 1.6 or newer. Set the image (see kuberay.Dockerfile) and the address of a Redis
+# server that is backed up. Then create these secrets:
 #     kubectl create secret generic paxos-ray-token --from-literal=auth_token="$(openssl rand -hex 32)"
 #     kubectl create secret generic paxos-ray-redis --from-literal=password=…
 #     kubectl create secret generic shop-settings --from-env-file=.env
-# and below the image (see kuberay.Dockerfile), and the address of a Redis that is backed up.
 
 apiVersion: ray.io/v1
 kind: RayCluster
@@ -13,13 +14,13 @@ metadata:
 spec:
   rayVersion: "2.60.0"
 
-  # Every process of the cluster has the token, and refuses whoever has not.
+  # Every Ray process requires this token and rejects callers without it.
   authOptions:
     mode: token
     secretName: paxos-ray-token
 
-  # What Ray's control service knows outlives the head, which may be started anew elsewhere while
-  # citizens go on. When this cluster is deleted, KubeRay deletes that, too.
+  # The head stores its state in Redis, so it can restart elsewhere while the citizens keep running.
+  # KubeRay deletes that state along with the cluster.
   gcsFaultToleranceOptions:
     redisAddress: redis:6379
     redisPassword:
@@ -29,11 +30,11 @@ spec:
   enableInTreeAutoscaling: true
   autoscalerOptions:
     version: v2
-    # A node on which a process of an island runs never counts as idle.
+    # A node that runs any of an island's processes never counts as idle.
     idleTimeoutSeconds: 900
     upscalingMode: Conservative
 
-  # Ray's control plane, and no citizens: islands avoid a node without CPUs.
+  # The head runs no citizens, because islands avoid nodes without CPUs.
   headGroupSpec:
     rayStartParams:
       num-cpus: "0"
@@ -53,61 +54,51 @@ spec:
             envFrom:
               - secretRef: { name: shop-settings, optional: true }
             env:
-              # Who cannot reach the head waits for ten minutes before it gives up.
+              # Processes wait ten minutes for an unreachable head before they exit.
               - &reconnect
                 name: RAY_gcs_rpc_server_reconnect_timeout_s
                 value: "600"
-              # Becomes the node's label ray.io/availability-zone, by which citizens spread. Kubernetes
-              # 1.35 copies it from the node to the pod; before that, give the pods of a zone a
-              # group of their own and write the zone here.
+              # Sets the Ray label ray.io/availability-zone, which islands use to spread citizens.
+              # Kubernetes 1.35 copies the zone from the machine to the pod. On earlier versions,
+              # pin a worker group to each zone and set the value there.
               - &zone
                 name: RAY_NODE_ZONE
                 valueFrom:
                   fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
 
   workerGroupSpecs:
-    # Five citizens on five machines over the zones, and two more while an island grows to seven.
-    # `--label-selector pool=island` keeps an island in this group.
+    # `--label-selector pool=island` keeps an island in this group. Its size is fixed, because each
+    # pod added by the autoscaler would let the disruption budget below evict one more citizen.
     - groupName: citizens
       replicas: 5
       minReplicas: 5
-      maxReplicas: 7
+      maxReplicas: 5
       labels: { ray.io/market-type: on-demand, pool: island }
       rayStartParams: {}
       template:
         spec:
           shareProcessNamespace: true # so that orphaned processes are reaped
-          # Two of them on one machine would be lost at once; and a zone takes a minority with it.
+          # Pods never share a machine. Spreading across zones is only a preference, so that pods
+          # still start if zones are unlabeled, uneven or down. The selectors do not name the
+          # cluster, because a RayService or RayJob renames it.
           topologySpreadConstraints:
             - topologyKey: kubernetes.io/hostname
               maxSkew: 1
-              minDomains: 7
+              minDomains: 100 # more than `replicas`, or pods would share when machines run out
               whenUnsatisfiable: DoNotSchedule
               labelSelector: &citizens
-                matchLabels: { ray.io/cluster: paxos-ray, ray.io/group: citizens }
+                matchLabels: { pool: island }
+              matchLabelKeys: [ray.io/cluster]
             - topologyKey: topology.kubernetes.io/zone
               maxSkew: 1
-              whenUnsatisfiable: DoNotSchedule
+              whenUnsatisfiable: ScheduleAnyway
               labelSelector: *citizens
+              matchLabelKeys: [ray.io/cluster]
           # On SIGTERM, Ray drains the node so that its citizen and hosts can move first. Allow enough
           # time to copy the state, and change Ray's drain timeout below along with this.
           terminationGracePeriodSeconds: &grace 300
-          # For islands that are stored (docs/storage.md) with storage="/islands", remove the `#` at
-          # the beginning of lines. The directory is on the disk of the machine, and stays when the
-          # pod ends. Some clusters forbid such volumes. Every group that the island may use needs it;
-          # the head does not.
-#          volumes: &volumes
-#            - name: islands
-#              hostPath: { path: /var/lib/paxos-ray, type: DirectoryOrCreate }
-#          initContainers: &owner
-#            - name: owner
-#              image: *image
-#              command: [chown, ray, /islands]
-#              securityContext: { runAsUser: 0 }
-#              volumeMounts: [{ name: islands, mountPath: /islands }]
           containers:
             - name: ray-worker
-#              volumeMounts: [{ name: islands, mountPath: /islands }]
               image: *image
               env: &env
                 - *reconnect
@@ -119,7 +110,7 @@ spec:
                 limits: { cpu: "2", memory: 8Gi }
                 requests: { cpu: "2", memory: 8Gi }
 
-    # Work that may be lost at any time, on spot machines. Islands avoid them by their label.
+    # Spot machines, for work that can be interrupted. The label tells islands to avoid them.
     - groupName: spot
       replicas: 0
       minReplicas: 0
@@ -130,17 +121,14 @@ spec:
         spec:
           terminationGracePeriodSeconds: *grace
           shareProcessNamespace: true # so that orphaned processes are reaped
-#          volumes: *volumes
-#          initContainers: *owner
           containers:
             - name: ray-worker
-#              volumeMounts: [{ name: islands, mountPath: /islands }]
               image: *image
               env: *env
               resources:
                 limits: { cpu: "4", memory: 8Gi }
                 requests: { cpu: "4", memory: 8Gi }
-          # What marks the machines of your provider that may be taken away.
+          # Replace this with your provider's label for spot machines.
           nodeSelector: { karpenter.sh/capacity-type: spot }
 
     # Pods that start when a step or a host asks for a GPU. Islands avoid them, so they are released
@@ -155,20 +143,18 @@ spec:
         spec:
           terminationGracePeriodSeconds: *grace
           shareProcessNamespace: true # so that orphaned processes are reaped
-#          volumes: *volumes
-#          initContainers: *owner
           containers:
             - name: ray-worker
-#              volumeMounts: [{ name: islands, mountPath: /islands }]
               image: *image
               env: *env
               resources:
                 limits: { cpu: "4", memory: 16Gi, nvidia.com/gpu: "1" }
                 requests: { cpu: "4", memory: 16Gi, nvidia.com/gpu: "1" }
 ---
-# Evictions, as by `kubectl drain` or an upgrade of the machines, take one pod of the group at a time.
-# This is a number of pods, and not `maxUnavailable`, which needs an owner that Kubernetes can scale.
-# Keep it at one less than the group's `replicas`.
+# Limits evictions, such as those of `kubectl drain`, to one citizen pod at a time. Keep
+# `minAvailable` at one less than the number of these pods. `maxUnavailable` does not work here,
+# because Kubernetes cannot scale a RayCluster. The budget counts every pod in the namespace with
+# this label, so give another cluster its own namespace or `pool`.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -176,4 +162,4 @@ metadata:
 spec:
   minAvailable: 4
   selector:
-    matchLabels: { ray.io/cluster: paxos-ray, ray.io/group: citizens }
+    matchLabels: { pool: island }

@@ -61,6 +61,8 @@ pytest.register_assert_rewrite(
     "tests.http.answers",
     "tests.island.load",
     "tests.island.majority_loss",
+    "tests.kubernetes.cluster",
+    "tests.kubernetes.control_plane",
     "tests.machines.actors.methods.played",
     "tests.machines.classes.upgrades",
     "tests.machines.shop",

@@ -1,15 +1,16 @@
-"""docs/kuberay.yaml is a valid RayCluster for KubeRay, with the settings that an island needs.
+"""The example manifests are valid RayClusters for KubeRay, with the settings that an island needs.
 
 The models below check that each field exists in KubeRay's `ray.io/v1` or in the templates of pods,
-and that it has the right type. Ray's own code checks that the autoscaler can read the file. Other
-checks would need a Kubernetes cluster with KubeRay: that the file is admitted, that images and
-secrets exist, and how pods are placed.
+and that it has the right type. Ray's own code checks that the autoscaler can read the files.
+`tests/kubernetes` checks how Kubernetes admits, places and evicts the pods.
 """
 
 from __future__ import annotations
 
 import copy
+import os
 import re
+import subprocess
 from collections.abc import Callable
 from importlib.metadata import requires
 from pathlib import Path
@@ -31,8 +32,9 @@ from paxos_ray.cli.app import app
 from paxos_ray.cli.commands.http import TOKEN
 from paxos_ray.wire.addresses import parse_gateway
 from paxos_ray.wire.labels import ZONE
+from tests.kubernetes.manifests import DOCS, GATEWAY, IN_MEMORY, STORED, WEB, find, find_all
 
-FILE = Path(__file__).resolve().parent.parent / "docs" / "kuberay.yaml"
+ROOT = DOCS.parent
 Config = dict[str, Any]
 
 Quantity = Annotated[str, Field(pattern=r"^[0-9]+(\.[0-9]+)?(m|[KMGT]i?)?$")]
@@ -111,25 +113,17 @@ class Container(Model):
 
 
 class SecurityContext(Model):
-    run_as_user: Annotated[int, Field(ge=0)]
+    fs_group: Annotated[int, Field(ge=0)]
+    fs_group_change_policy: Literal["Always", "OnRootMismatch"]
 
 
-class InitContainer(Model):
-    name: Name
-    image: str
-    command: list[str]
-    security_context: SecurityContext
-    volume_mounts: list[Mount] = []
-
-
-class HostPath(Model):
-    path: Annotated[str, Field(pattern="^/")]
-    type: Literal["Directory", "DirectoryOrCreate"]
+class Claim(Model):
+    claim_name: Name
 
 
 class Volume(Model):
     name: Name
-    host_path: HostPath
+    persistent_volume_claim: Claim
 
 
 class Selector(Model):
@@ -142,6 +136,7 @@ class Spread(Model):
     min_domains: Annotated[int, Field(ge=1)] | None = None
     when_unsatisfiable: Literal["DoNotSchedule", "ScheduleAnyway"]
     label_selector: Selector
+    match_label_keys: list[str] = []
 
     @model_validator(mode="after")
     def least(self) -> Spread:
@@ -152,7 +147,8 @@ class Spread(Model):
 
 class PodSpec(Model):
     containers: Annotated[list[Container], Field(min_length=1)]
-    init_containers: list[InitContainer] = []
+    security_context: SecurityContext | None = None
+    affinity: Config = {}
     volumes: list[Volume] = []
     topology_spread_constraints: list[Spread] = []
     termination_grace_period_seconds: int = 30
@@ -232,10 +228,14 @@ class PodDisruptionBudget(Model):
     spec: BudgetSpec
 
 
+@pytest.fixture(params=[IN_MEMORY, STORED], ids=["in-memory", "stored"])
+def file(request: pytest.FixtureRequest) -> Path:
+    return Path(request.param)
+
+
 @pytest.fixture
-def config() -> Config:
-    loaded: Config = next(yaml.safe_load_all(FILE.read_text()))
-    return loaded
+def config(file: Path) -> Config:
+    return find(file, "RayCluster")
 
 
 @pytest.fixture
@@ -247,17 +247,20 @@ def groups(spec: Spec) -> list[HeadGroup]:
     return [spec.head_group_spec, *spec.worker_group_specs]
 
 
-def test_ray_s_autoscaler_can_read_it(config: Config) -> None:
+def test_ray_s_autoscaler_can_read_it(file: Path, config: Config) -> None:
     config["metadata"]["namespace"] = "default"  # Kubernetes sets it
     read = autoscaling_config._derive_autoscaling_config_from_ray_cr(config)
     types = read["available_node_types"]
     assert types[read["head_node_type"]]["resources"]["CPU"] == 0
-    assert types["citizens"]["resources"]["CPU"] >= 1
-    assert types["citizens"]["min_workers"] >= 5
+    citizens = [group for name, group in types.items() if name.startswith("citizen")]
+    assert sum(group["min_workers"] for group in citizens) == 5
+    assert all(group["resources"]["CPU"] >= 1 for group in citizens)
     if Version(ray.__version__) >= Version(config["spec"]["rayVersion"]):  # 2.49 ignores labels
-        assert types["citizens"]["labels"] == {"ray.io/market-type": "on-demand", "pool": "island"}
-        assert types["gpu"]["resources"]["GPU"] == 1
-        assert types["spot"]["labels"] == {"ray.io/market-type": "spot"}
+        for group in citizens:
+            assert group["labels"] == {"ray.io/market-type": "on-demand", "pool": "island"}
+        if file == IN_MEMORY:
+            assert types["gpu"]["resources"]["GPU"] == 1
+            assert types["spot"]["labels"] == {"ray.io/market-type": "spot"}
 
 
 def test_the_package_supports_the_version_of_ray(spec: Spec) -> None:
@@ -269,11 +272,11 @@ def test_the_package_supports_the_version_of_ray(spec: Spec) -> None:
 
 def test_all_documents_and_cluster_yaml_have_the_same_version_of_ray(spec: Spec) -> None:
     """All mentions of the version must be changed together."""
-    pages = [FILE.parent.parent / "README.md", *FILE.parent.iterdir()]
+    pages = [ROOT / "README.md", *DOCS.iterdir()]
     text = "".join(page.read_text() for page in pages if page.suffix in (".md", ".yaml"))
     images = re.findall(r"rayproject/ray:([\d.]+)", text)
     assert images
-    pinned = re.findall(r"\bRAY=([\d.]+)", (FILE.parent.parent / "cluster.yaml").read_text())
+    pinned = re.findall(r"\bRAY=([\d.]+)", (ROOT / "cluster.yaml").read_text())
     assert {*images, *pinned} == {spec.ray_version}
 
 
@@ -296,37 +299,49 @@ def test_no_secret_is_in_the_file(spec: Spec) -> None:
     assert password.value_from is not None and password.value_from.secret_key_ref is not None
 
 
-def test_citizens_are_spread_over_machines_and_zones(spec: Spec) -> None:
-    (citizens,) = (group for group in spec.worker_group_specs if group.group_name == "citizens")
-    spreads = {
-        each.topology_key: each for each in citizens.template.spec.topology_spread_constraints
-    }
-    assert spreads.keys() == {"kubernetes.io/hostname", "topology.kubernetes.io/zone"}
-    for spread in spreads.values():
-        assert spread.when_unsatisfiable == "DoNotSchedule"
-        assert spread.max_skew == 1
-        labels = spread.label_selector.match_labels  # KubeRay sets these on the pods
-        assert labels == {"ray.io/cluster": "paxos-ray", "ray.io/group": "citizens"}
-    assert (spreads["kubernetes.io/hostname"].min_domains or 0) >= citizens.max_replicas
+def test_the_two_clusters_differ_only_in_their_workers() -> None:
+    in_memory, stored = find(IN_MEMORY, "RayCluster"), find(STORED, "RayCluster")
+    workers = [cluster["spec"].pop("workerGroupSpecs")[0] for cluster in (in_memory, stored)]
+    assert in_memory == stored
+    first, second = (group["template"]["spec"]["containers"][0] for group in workers)
+    assert first == {key: value for key, value in second.items() if key != "volumeMounts"}
 
 
-def test_citizens_can_have_a_disk_that_outlives_their_pods() -> None:
-    """The lines for that are in the file, behind a `#`."""
-    head, spec, text = FILE.read_text().partition("\nspec:")
-    cluster = text.partition("\n---")[0]
-    whole = yaml.safe_load(head + spec + re.sub("^#", "", cluster, flags=re.MULTILINE))
-    for group in RayCluster.model_validate(whole).spec.worker_group_specs:  # all can hold citizens
+def test_the_spot_and_gpu_groups_can_be_appended_to_the_stored_cluster() -> None:
+    in_memory, stored = (file.read_text().partition("---\n")[0] for file in (IN_MEMORY, STORED))
+    whole = yaml.safe_load(stored + in_memory[in_memory.index("    - groupName: spot") :])
+    assert RayCluster.model_validate(whole).spec.worker_group_specs[-1].group_name == "gpu"
+
+
+def test_each_stored_pod_has_its_own_claim_where_the_job_launches_the_island() -> None:
+    (job,) = find(STORED, "Job")["spec"]["template"]["spec"]["containers"]
+    options = options_of(*job["args"][1:])
+    assert (options["create"], options["get_if_exists"]) == (False, True)
+    claims = []
+    for group in RayCluster.model_validate(find(STORED, "RayCluster")).spec.worker_group_specs:
         pod = group.template.spec
-        (volume,), (owner,), (worker,) = pod.volumes, pod.init_containers, pod.containers
-        assert volume.name == worker.volume_mounts[0].name == owner.volume_mounts[0].name
-        assert owner.command[-1] == worker.volume_mounts[0].mount_path == "/islands"
+        (volume,), (mount,) = pod.volumes, pod.containers[0].volume_mounts
+        assert (mount.name, mount.mount_path) == (volume.name, options["storage"])
+        assert job["image"] == pod.containers[0].image
+        assert group.max_replicas == 1
+        claims.append(volume.persistent_volume_claim.claim_name)
+    declared = [claim["metadata"]["name"] for claim in find_all(STORED, "PersistentVolumeClaim")]
+    assert claims == declared
+    assert len(set(claims)) == options["citizens"]
 
 
-def test_evictions_take_one_pod_of_citizens_at_a_time(spec: Spec) -> None:
-    _, second = yaml.safe_load_all(FILE.read_text())
-    budget, citizens = PodDisruptionBudget.model_validate(second).spec, spec.worker_group_specs[0]
-    assert budget.selector == citizens.template.spec.topology_spread_constraints[0].label_selector
-    assert budget.min_available == citizens.min_replicas - 1
+def test_the_guides_first_launch_creates_the_island() -> None:
+    (command,) = re.findall(r"^(sed .*) \| ", (DOCS / "deployment.md").read_text(), re.MULTILINE)
+    edited = subprocess.run(command, shell=True, cwd=ROOT, check=True, capture_output=True).stdout
+    *_, job = yaml.safe_load_all(edited)
+    assert options_of(*job["spec"]["template"]["spec"]["containers"][0]["args"][1:])["create"]
+
+
+def test_the_budget_spares_all_citizen_pods_but_one(file: Path, spec: Spec) -> None:
+    budget = PodDisruptionBudget.model_validate(find(file, "PodDisruptionBudget")).spec
+    labels = budget.selector.match_labels.items()
+    covered = [group for group in spec.worker_group_specs if labels <= group.labels.items()]
+    assert budget.min_available == sum(group.max_replicas for group in covered) - 1
 
 
 def test_the_zone_of_a_pod_becomes_the_label_that_citizens_spread_by(
@@ -401,8 +416,8 @@ class Server(NamedTuple):
     variables: Config
 
 
-def read_server(file: str, spec: Spec) -> Server:
-    deployment, service = yaml.safe_load_all(FILE.with_name(file).read_text())
+def read_server(file: Path, spec: Spec) -> Server:
+    deployment, service = yaml.safe_load_all(file.read_text())
     template = deployment["spec"]["template"]
     assert service["spec"]["selector"] == template["metadata"]["labels"]
     (container,) = template["spec"]["containers"]
@@ -427,7 +442,7 @@ def options_of(name: str, *words: str) -> Config:
 
 
 def test_the_gateways_join_the_cluster(config: Config, spec: Spec) -> None:
-    gateway = read_server("kuberay-gateway.yaml", spec)
+    gateway = read_server(GATEWAY, spec)
     join, serve = gateway.container["args"][0].split("&&")
     assert f"--address={config['metadata']['name']}-head-svc:6379" in join.split()
     assert "--num-cpus=0" in join.split()
@@ -439,9 +454,21 @@ def test_the_gateways_join_the_cluster(config: Config, spec: Spec) -> None:
     assert "RAY_gcs_rpc_server_reconnect_timeout_s" in gateway.variables
 
 
+def test_rays_workers_on_a_gateways_pod_do_not_inherit_its_secret(tmp_path: Path) -> None:
+    """Ray's workers inherit the environment of `ray start`."""
+    for program in ("ray", "paxos-ray"):
+        (tmp_path / program).write_text(f'#!/bin/sh\necho "{program}:$PAXOS_RAY_SECRET"\n')
+        (tmp_path / program).chmod(0o755)
+    (container,) = find(GATEWAY, "Deployment")["spec"]["template"]["spec"]["containers"]
+    variables = {"PATH": f"{tmp_path}{os.pathsep}{os.defpath}", "PAXOS_RAY_SECRET": "hidden"}
+    command = [*container["command"], *container["args"]]
+    ran = subprocess.run(command, env=variables, check=True, capture_output=True, text=True)
+    assert ran.stdout.split() == ["ray:", "paxos-ray:hidden"]
+
+
 def test_the_web_servers_use_the_gateways(spec: Spec) -> None:
-    web = read_server("kuberay-web.yaml", spec)
-    gateway = read_server("kuberay-gateway.yaml", spec)
+    web = read_server(WEB, spec)
+    gateway = read_server(GATEWAY, spec)
     options = options_of(*web.container["command"][1:], *web.container["args"])
     assert options["storage"] is None
     assert options["port"] == web.container["ports"][0]["containerPort"]
@@ -456,15 +483,15 @@ def test_the_web_servers_use_the_gateways(spec: Spec) -> None:
 
 
 def test_the_gateway_in_cluster_yaml_has_valid_options() -> None:
-    head, mark, lines = (FILE.parent.parent / "cluster.yaml").read_text().partition("  # - sudo")
+    head, mark, lines = (ROOT / "cluster.yaml").read_text().partition("  # - sudo")
     config = yaml.safe_load(head + (mark + lines).replace("# ", ""))
     words = config["worker_start_ray_commands"][-1].split()
     assert options_of(*words[words.index("gateway") :])["certificate"].name == "gateway.pem"
 
 
 def test_the_image_has_the_clusters_ray_and_the_extras(spec: Spec) -> None:
-    text = FILE.with_name("kuberay.Dockerfile").read_text()
+    text = (DOCS / "kuberay.Dockerfile").read_text()
     assert f"FROM rayproject/ray:{spec.ray_version}-" in text
     assert "[http,archive" in text
     sources = " ".join(re.findall(r"^COPY --chown=ray (.*) \S+$", text, re.MULTILINE)).split()
-    assert {(FILE.parent.parent / source).exists() for source in sources} == {True}
+    assert {(ROOT / source).exists() for source in sources} == {True}

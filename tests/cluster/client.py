@@ -19,8 +19,6 @@ from concurrent.futures import Future, wait
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, TypeVar
 
-from tests.cluster.network import address
-
 T = TypeVar("T")
 
 CALL_S = 120.0
@@ -42,6 +40,7 @@ class Client:
     def __init__(
         self,
         machine: int,
+        address: str,
         python: list[str],
         environment: dict[str, str],
         ray: str,
@@ -50,7 +49,7 @@ class Client:
         self.machine = machine
         self._line, theirs = Pipe()
         command = ["-m", "tests.cluster.client", str(theirs.fileno())]
-        command += [ray, address(machine)]
+        command += [ray, address]
         self._process = subprocess.Popen(
             [*python, *command],
             env=environment,

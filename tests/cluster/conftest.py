@@ -72,6 +72,13 @@ def lasting(request: pytest.FixtureRequest, _stopped_at_exit: None) -> Cluster:
     return _shared_cluster(nodes or NODES, has_quick_checks=nodes is None)
 
 
+@pytest.fixture(scope="module")
+def disposable(lasting: Cluster) -> Iterator[Cluster]:
+    """A cluster that is stopped after this file, which may change it beyond repair."""
+    yield lasting
+    _stop_cluster()
+
+
 @pytest.fixture
 def nodes(lasting: Cluster) -> Iterator[Cluster]:
     """The cluster, repaired: all nodes are alive, and all can reach each other."""

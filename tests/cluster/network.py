@@ -57,9 +57,8 @@ class Network:
             ip("-n", hub, "address", "add", f"{gateway(machine)}/24", "dev", port)
             ip("-n", hub, "link", "set", port, "up")
             ip("-n", name, "link", "set", "lo", "up")
-            ip("-n", name, "address", "add", f"{address(machine)}/24", "dev", "eth0")
             ip("-n", name, "link", "set", "eth0", "up")
-            ip("-n", name, "route", "add", "default", "via", gateway(machine))
+            self.set_addresses(machine, [address(machine)])
 
     def namespace(self, machine: int | str) -> str:
         """Return the name of a machine's namespace."""
@@ -68,6 +67,14 @@ class Network:
     def inside(self, machine: int | str) -> list[str]:
         """Return the prefix that runs a command on the given machine."""
         return ["ip", "netns", "exec", self.namespace(machine)]
+
+    def set_addresses(self, machine: int, addresses: list[str]) -> None:
+        """Replace a machine's addresses with these from its subnet. It sends from the first."""
+        name = self.namespace(machine)
+        ip("-n", name, "-4", "address", "flush", "dev", "eth0")
+        for each in addresses:
+            ip("-n", name, "address", "add", f"{each}/24", "dev", "eth0")
+        ip("-n", name, "route", "replace", "default", "via", gateway(machine))
 
     # -- faults -------------------------------------------------------------------------------
 
@@ -187,9 +194,9 @@ class Network:
                 ip("netns", "delete", name)
 
 
-def address(machine: int) -> str:
-    """Return a machine's IP address."""
-    return f"{_subnet(machine)}.2"
+def address(machine: int, moves: int = 0) -> str:
+    """Return a machine's original IP address, or the one after this many `moves`."""
+    return f"{_subnet(machine)}.{2 + moves}"
 
 
 def gateway(machine: int) -> str:

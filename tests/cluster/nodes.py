@@ -15,6 +15,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -79,6 +80,7 @@ class Cluster:
         self._started: dict[int, subprocess.Popen[bytes]] = {}
         self._storage: subprocess.Popen[bytes] | None = None
         self._kinds: dict[int, NodeKind] = {}  # only for machines that a test changed
+        self._moves: Counter[int] = Counter()  # how often each machine's address has changed
         self._is_replaced = False
 
     @classmethod
@@ -138,6 +140,10 @@ class Cluster:
         """The Ray address for processes on the machines."""
         return f"{address(HEAD)}:{PORT}"
 
+    def address_of(self, machine: int) -> str:
+        """Return a machine's current IP address."""
+        return address(machine, self._moves[machine])
+
     @property
     def machines(self) -> list[int]:
         """All machines, the head first, whether their nodes are alive or not."""
@@ -145,7 +151,8 @@ class Cluster:
 
     def start(self, machine: int) -> None:
         """Start a node on a machine that has none, without waiting for it."""
-        command = [*self._ray(), "start", f"--node-ip-address={address(machine)}", "--block"]
+        command = [*self._ray(), "start", "--block"]
+        command += [f"--node-ip-address={self.address_of(machine)}"]
         kind = self._kinds.get(machine, NodeKind())
         labels = {"ray.io/availability-zone": "ba"[machine % 2], **kind.labels}
         command += ["--labels=" + ",".join(f"{name}={value}" for name, value in labels.items())]
@@ -188,6 +195,23 @@ class Cluster:
         self.network.signal(machine, signal.SIGKILL)
         if machine in self._started:
             self._started.pop(machine).wait()
+
+    def terminate(self, machines: Sequence[int]) -> None:
+        """Stop machines as Kubernetes stops pods: send SIGTERM, wait, and kill what is left."""
+        for machine in machines:
+            self._started[machine].terminate()
+        for machine in machines:
+            self._started[machine].wait(START_S)
+            self.kill(machine)
+
+    def move(self, machine: int) -> None:
+        """Give a stopped machine a new address. Network faults and `restore` then do not work.
+
+        The head also stays reachable at its original address, like a pod behind a Service.
+        """
+        self._moves[machine] += 1
+        service = [address(HEAD)] if machine == HEAD else []
+        self.network.set_addresses(machine, [self.address_of(machine), *service])
 
     def change(self, kinds: Mapping[int, NodeKind | None]) -> None:
         """Replace each machine's node with the given kind (None removes it) until `restore`.
@@ -239,7 +263,7 @@ class Cluster:
         Restarts any node that failed to start because the head was not up yet.
         """
         client = self.client(from_machine)
-        wanted = sorted(address(machine) for machine in machines)
+        wanted = sorted(map(self.address_of, machines))
         deadline = time.monotonic() + START_S
         while (living := client.call(living_addresses)) != wanted:
             if time.monotonic() > deadline:
@@ -300,6 +324,7 @@ class Cluster:
             try:
                 client = Client(
                     machine,
+                    self.address_of(machine),
                     [*self.inside(machine), self.python],
                     self.environment,
                     self.address,

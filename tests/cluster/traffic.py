@@ -10,8 +10,7 @@ import time
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import ray
 
@@ -49,19 +48,28 @@ class Account:
         return self.total
 
 
-class _Caller:
-    """Repeats a call that must return 1, 2, 3 and so on, so that none is lost or repeated."""
+class Tally(NamedTuple):
+    """The number of acknowledged calls to one counter or actor."""
 
-    def __init__(self, kind: str, call: Callable[[], int]) -> None:
-        self.kind = kind
+    kind: str
+    key: str
+    total: int = 0
+
+
+class _Caller:
+    """Repeats a call whose result must grow by one, so that none is lost or repeated."""
+
+    def __init__(self, tally: Tally, call: Callable[[str], int]) -> None:
+        self.kind, self.key, self.total = tally
         self.times: list[tuple[float, float]] = []  # each call's start and end
         self._call = call
 
     def run(self, stop: threading.Event) -> None:
         while not stop.wait(_PAUSE_S):
             began = time.monotonic()
-            result = self._call()
-            assert result == len(self.times) + 1, (self.kind, result, len(self.times))
+            result = self._call(self.key)
+            assert result == self.total + 1, (self.kind, result, self.total)
+            self.total = result
             self.times.append((began, time.monotonic()))
 
 
@@ -72,19 +80,16 @@ def _key_in(slot: int) -> str:
 
 
 class _Traffic:
-    def __init__(self, name: str, with_actors: bool) -> None:
+    def __init__(self, name: str, tallies: list[Tally]) -> None:
         island = paxos_ray.attach(name)
+        with_actors = any(tally.kind != "counters" for tally in tallies)
         accounts: Any = island.actors(GROUP) if with_actors else None
-
-        def deposit(key: str) -> Any:
-            return accounts[key].deposit.start().result(TIMEOUT_S)
-
-        increment = partial(island.counter(uuid.uuid4().hex).increment, 1, timeout_s=TIMEOUT_S)
-        self.callers = [_Caller("counters", increment)]
-        for slot in range(0, SLOTS, SLOT_STRIDE) if with_actors else ():
-            add = partial(accounts[_key_in(slot)].add, timeout_s=TIMEOUT_S)
-            self.callers.append(_Caller("actors", add))
-            self.callers.append(_Caller("workflows", partial(deposit, _key_in(slot))))
+        calls: dict[str, Callable[[str], int]] = {
+            "counters": lambda key: island.counter(key).increment(1, timeout_s=TIMEOUT_S),
+            "actors": lambda key: accounts[key].add(timeout_s=TIMEOUT_S),
+            "workflows": lambda key: accounts[key].deposit.start().result(TIMEOUT_S),
+        }
+        self.callers = [_Caller(tally, calls[tally.kind]) for tally in tallies]
         self.stop = threading.Event()
         pool = ThreadPoolExecutor(len(self.callers))
         self.threads = [pool.submit(caller.run, self.stop) for caller in self.callers]
@@ -101,7 +106,15 @@ def deploy(name: str, hosts: int, **options: Any) -> None:
 
 def begin(name: str, with_actors: bool = True) -> None:
     """Start the load, and wait until every caller has a result."""
-    _running[name] = _Traffic(name, with_actors)
+    tallies = [Tally("counters", uuid.uuid4().hex)]
+    for slot in range(0, SLOTS, SLOT_STRIDE) if with_actors else ():
+        tallies += [Tally("actors", _key_in(slot)), Tally("workflows", _key_in(slot))]
+    resume(name, tallies)
+
+
+def resume(name: str, tallies: list[Tally]) -> None:
+    """Continue a load from what `end` returned, and wait until every caller has a result."""
+    _running[name] = _Traffic(name, tallies)
     pauses_s(name, time.monotonic())
 
 
@@ -124,12 +137,13 @@ def pauses_s(name: str, since: float) -> dict[str, float]:
     return pauses
 
 
-def end(name: str) -> None:
-    """Stop the load, and raise the error of any caller."""
+def end(name: str) -> list[Tally]:
+    """Stop the load and return its tallies, or raise the error of any caller."""
     traffic = _running.pop(name)
     traffic.stop.set()
     for thread in traffic.threads:
         thread.result()
+    return [Tally(caller.kind, caller.key, caller.total) for caller in traffic.callers]
 
 
 def hosts(name: str) -> dict[str, int]:

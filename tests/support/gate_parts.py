@@ -126,6 +126,7 @@ PARTS = {
         "libraries",
     ],
     "stores": ["stores"],
+    "kubernetes": ["kubernetes"],
     "clusters": [
         "chaos",
         "cli/commands/test_chaos.py",
