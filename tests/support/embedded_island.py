@@ -85,6 +85,7 @@ class _Hosts(WatchedHosts):
         self._server: Any = FrozenServer(running.server)
         self._shown: dict[HostService, _Service] = {}
         self.unheard_errors = []
+        self._undos_due_ms = []
 
     def advance(self, ms: Any, *, hanging: Any = ()) -> None:
         self._server.advance(milliseconds("ms", ms), partial(self.settle, _step_names(hanging)))
