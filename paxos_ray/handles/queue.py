@@ -68,8 +68,8 @@ class Queue(GrantingHandle, Generic[V]):
 
     #### Workers that die while waiting
 
-    A worker that dies while waiting in `take` or `taking` keeps its place until its session
-    expires. An item delivered to that worker is delayed until then, but does not lose an attempt,
+    A worker that dies while waiting in `take` or `taking` delays an item by three seconds, or until
+    its session expires if the island is below feature level 22. The item does not lose an attempt,
     because a worker that had to wait confirms the delivery with an extra write. A delivery to a
     ticket from `ask` always counts as an attempt.
 
