@@ -52,6 +52,9 @@ class Tally:
     def read(self) -> int:
         return self.total
 
+    def close(self) -> None:
+        context().delete()
+
     def spawn(self, key: str, stride: int, fails: bool = False) -> None:
         context().actors.create.send(key, stride)
         context().actors[key].add.send()
@@ -306,6 +309,45 @@ def test_a_creation_does_not_wait_for_an_open_run(island, tallies):
         island.kill_hosts()
     run.signal("go", 1)
     assert run.result(SOON_S) == 1
+
+
+@pytest.mark.parametrize("get_if_exists", [False, True])
+def test_a_creation_stays_behind_its_callers_earlier_calls(island, tallies, get_if_exists):
+    ann = tallies.create("ann", 2)
+    run = ann.wait.start()
+    island.advance(0)
+    ann.close.remote()
+    tallies.create.remote("ann", 5, get_if_exists=get_if_exists)
+    added = ann.add.remote()
+    assert ann.read() == 0  # so the calls have arrived
+    run.signal("go")
+    assert added.result(SOON_S) == 5
+
+
+class Slow:
+    def __init__(self, stride: int, gate: Any = None) -> None:
+        self.stride = stride
+        if gate is not None:
+            gate.put("started", True)
+            until(lambda: gate.get("open"))
+
+    @query(waits=False)
+    def peek(self) -> int:
+        return self.stride
+
+    @query
+    def read(self) -> int:
+        return self.stride
+
+
+def test_a_query_that_does_not_wait_still_follows_a_creation(island):
+    group, gate = island.actors("slow", Slow, args=(1,), hosts=1), island.map("gate")
+    group.create.remote("ann", 7, gate)
+    until(lambda: gate.get("started"))
+    peeked = group["ann"].peek.remote()
+    assert group["bob"].read() == 1  # so the query has arrived
+    gate.put("open", True)
+    assert peeked.result(SOON_S) == 7
 
 
 def test_a_workflow_creates_actors_once_despite_retries_and_replays(island, tallies):

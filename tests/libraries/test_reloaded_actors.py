@@ -4,6 +4,7 @@ import itertools
 import os
 import subprocess
 import sys
+from http import HTTPStatus
 
 import pytest
 
@@ -271,6 +272,15 @@ def tensor_views(box, is_new):
     return box.parts
 
 
+def tagged_view(box, is_new):
+    if is_new:
+        box.flat = torch.zeros(4)
+        box.view = box.flat[:2]
+        box.view.tag = "first half"
+    box.view += 1
+    return box.flat, box.view.tag
+
+
 def generators(box, is_new):
     if is_new:
         box.new, box.old = np.random.default_rng(1), np.random.RandomState(1)
@@ -307,13 +317,14 @@ def frame(box, is_new):
 def counter(box, is_new):
     if is_new:
         box.ids = itertools.count(1, 2)
-    return next(box.ids)
+        box.codes = itertools.count(0, HTTPStatus.OK)
+    return next(box.ids), next(box.codes)
 
 
 @pytest.mark.parametrize(
     "case",
     [
-        *(train, lbfgs, leaf_and_sparse_gradients, tensor_views),
+        *(train, lbfgs, leaf_and_sparse_gradients, tensor_views, tagged_view),
         *(generators, array_flags, estimators, frame, counter),
     ],
 )
@@ -377,12 +388,23 @@ class Keeper:
         (lambda: np.ma.array([1], mask=[1], hard_mask=True), "its hard mask"),
         (lambda: {"a": (a := np.zeros(4)), "b": {"w": a[:2]}}, "`self.a` and `self.b['w']` share"),
         (lambda: {"a": (a := torch.zeros(4)), "b": a.numpy()}, "`self.a` and `self.b` share"),
+        (lambda: {"a": (a := torch.zeros(4)), "b": a.view(torch.int32)}, "and `self.b` share"),
         (lambda: itertools.cycle("ab"), "itertools.cycle"),
     ],
 )
 def test_what_cannot_be_stored_gets_a_warning(island, make, warning, caplog):
     island.actors("keepers", Keeper)[1].keep(make)
     assert warning in caplog.text
+
+
+def test_storing_a_state_leaves_its_tensors_resizable(island):
+    def grow(box, is_new):
+        if is_new:
+            box.array, box.tensor = np.zeros(3), torch.zeros(2)
+        return len(box.tensor.resize_(2 * len(box.tensor)))
+
+    actor = island.actors("boxes", Box)[1]
+    assert [actor.run(grow) for _ in range(3)] == ["4", "8", "16"]
 
 
 def test_a_mapped_array_gets_a_warning(island, tmp_path, caplog):
@@ -396,6 +418,8 @@ def test_a_mapped_array_gets_a_warning(island, tmp_path, caplog):
         (lambda: torch.nn.Linear(1_600, 1_600), "model"),
         (lambda: Trainer(2_500_000), "model"),
         (lambda: linear_model.Ridge().fit(np.eye(2, 200_000), [0, 1]), "model"),
+        (lambda: torch.nn.LSTM(50, 50, 20).state_dict(), "model"),
+        (lambda: bytes(2_000_000), "value"),
         (lambda: [torch.zeros(300_000)], "array"),
         (lambda: pd.DataFrame(np.zeros((200_000, 1))), "array"),
     ],
@@ -403,7 +427,7 @@ def test_a_mapped_array_gets_a_warning(island, tmp_path, caplog):
 def test_the_advice_for_a_large_state_fits_what_is_large(island, make, advice):
     with pytest.raises(TooLarge, match=f"If this {advice} never changes") as raised:
         island.actors("keepers", Keeper)[1].keep(make)
-    assert ("DurableList" in str(raised.value)) == (advice == "array")
+    assert ("DurableList" in str(raised.value)) == (advice != "model")
 
 
 def test_many_small_items_next_to_a_model_belong_in_a_collection(island):

@@ -6,7 +6,7 @@ import asyncio
 import dis
 import inspect
 from collections.abc import Iterator
-from itertools import pairwise, permutations
+from itertools import pairwise, product
 from types import FunctionType
 from typing import Any, Final
 
@@ -16,9 +16,19 @@ from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE
 from paxos_ray.machines.classes.decorators import is_workflow
 from paxos_ray.machines.pickling.bytecode import nested_code
 
-_PRIMITIVES: Final = "Event", "Condition", "Queue", "LifoQueue", "PriorityQueue"
-_WAITS: Final = "wait", "wait_for", "get"
-_WAKES: Final = "set", "notify", "notify_all", "put", "put_nowait"
+_PRIMITIVES: Final = (
+    "Event",
+    "Condition",
+    "Queue",
+    "LifoQueue",
+    "PriorityQueue",
+    "Lock",
+    "Semaphore",
+    "BoundedSemaphore",
+)
+_WAITS: Final = "wait", "wait_for", "get", "acquire"
+_NOTIFIES: Final = "set", "notify", "notify_all"
+_WAKES: Final = *_NOTIFIES, "put", "put_nowait", "release"
 
 _INTERLEAVING_ADVICE: Final = (
     "a durable actor's methods do not interleave, so one that waits for another hangs. Make the "
@@ -43,7 +53,7 @@ def ray_feature_warnings(given: Any) -> Iterator[str]:
         yield f"{option} of `{name}` is ignored: {_INTERLEAVING_ADVICE}"
     functions = {each.__name__: each for base in cls.__mro__[::-1] for each in methods_in(base)}
     for waiter, attribute, waker in _waits_between(cls, functions):
-        wait = f"`{name}.{waiter}` waits on `self.{attribute}` for `{waker}`"
+        wait = f"`{name}.{waiter}` can wait on `self.{attribute}` for `{waker}`"
         yield f"{wait}, but {_INTERLEAVING_ADVICE}"
     for method, function in functions.items():
         if {"get_runtime_context", "current_actor"} <= set(_names_in(function)):
@@ -61,17 +71,32 @@ def _waits_between(cls: type, functions: dict[str, FunctionType]) -> Iterator[tu
 
     Private methods may run as tasks within one turn, and workflows have their own rules.
     """
-    attributes = sorted({name for each in functions.values() for name in _primitives_set_by(each)})
-    calls = {
-        method: set(pairwise(_names_in(function)))
+    attributes = {name for each in functions.values() for name in _primitives_set_by(each)}
+    for name, field in getattr(cls, "__dataclass_fields__", {}).items():
+        if any(field.default_factory is getattr(asyncio, kind) for kind in _PRIMITIVES):
+            attributes.add(name)
+    if not attributes:
+        return
+    names = {method: list(_names_in(function)) for method, function in functions.items()}
+    public = [
+        method
         for method, function in functions.items()
-        if attributes and method[0] != "_"
-        if not is_workflow(inspect.getattr_static(cls, method, function))
-    }
-    for attribute in attributes:
-        for waiter, waker in permutations(calls, 2):
-            waits = any((attribute, verb) in calls[waiter] for verb in _WAITS)
-            if waits and any((attribute, verb) in calls[waker] for verb in _WAKES):
+        if method[0] != "_" and not is_workflow(inspect.getattr_static(cls, method, function))
+    ]
+
+    def calls(method: str, attribute: str, verbs: tuple[str, ...], helpers: bool = True) -> bool:
+        used = [name for name in names[method] if helpers and name[0] == "_" and name in names]
+        pairs = (pair for each in (method, *used) for pair in pairwise(names[each]))
+        return any(owner == attribute and verb in verbs for owner, verb in pairs)
+
+    for attribute in sorted(attributes):
+        for waiter, waker in product(public, repeat=2):
+            if waiter == waker:  # as in a barrier, where a later call wakes the earlier ones
+                wakes = calls(waker, attribute, _NOTIFIES, helpers=False)
+            else:  # a method that also releases what it acquires waits for no other
+                is_balanced = calls(waiter, attribute, ("release",))
+                wakes = calls(waker, attribute, _WAKES) and not is_balanced
+            if wakes and calls(waiter, attribute, _WAITS):
                 yield waiter, attribute, waker
                 break
 

@@ -66,6 +66,11 @@ class ExtrasReducer:
 
         Torch creates a new object for each tensor, which pickle then writes as a separate copy.
         """
+        match arguments:
+            case make, type() as cls, tuple(
+                inner
+            ), attributes:  # a subclass, or one with attributes
+                return make, cls, self._shared(inner), attributes
         if not (arguments and sys.modules["torch"].is_storage(arguments[0])):
             return arguments
         storage, *rest = arguments

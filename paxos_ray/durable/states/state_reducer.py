@@ -10,7 +10,7 @@ import weakref
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from types import FunctionType, MappingProxyType, ModuleType
+from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.client.steps import current_step
@@ -159,7 +159,7 @@ class StateReducer:
     def check_views(self, attributes: dict[str, Any]) -> None:
         """Warn if an attribute is an array that shares writable memory with another array."""
         numpy = sys.modules.get("numpy")
-        if numpy is None or numpy.ndarray not in self._ordinary:
+        if numpy is None or (numpy.ndarray not in self._ordinary and self._extras is None):
             return
         self._stored[numpy.ndarray] += 1
         if not is_sampled(self._stored[numpy.ndarray]):
@@ -170,10 +170,11 @@ class StateReducer:
             if names[0] not in attributes:
                 break
             first, second = (arrays[name] for name in names)
-            have_array = numpy.ndarray in (type(first), type(second))  # tensors stay views
-            if first is not second and have_array:
+            have_array = numpy.ndarray in (type(first), type(second))
+            stay_views = not have_array and first.dtype == second.dtype
+            if first is not second and not stay_views:
                 # NumPy may give up after `max_work`, or be unable to read a tensor.
-                with suppress(RuntimeError, TypeError):
+                with suppress(RuntimeError, TypeError, ValueError):
                     first, second = _as_array(first), _as_array(second)
                     is_writable = first.flags.writeable or second.flags.writeable
                     if is_writable and numpy.shares_memory(first, second, max_work=1_000):
@@ -258,7 +259,17 @@ def _arrays_in(attributes: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _as_array(value: Any) -> Any:
-    return value.detach().numpy() if is_instance(value, "torch", "Tensor") else value
+    """Return an array with a value's addresses. `Tensor.numpy` would forbid resizing the tensor."""
+    if not is_instance(value, "torch", "Tensor"):
+        return value
+    size = value.element_size()
+    layout = {
+        "data": (value.data_ptr(), False),
+        "shape": tuple(value.shape),
+        "strides": tuple(size * stride for stride in value.stride()),
+        "typestr": f"|V{size}",
+    }
+    return sys.modules["numpy"].asarray(SimpleNamespace(__array_interface__=layout))
 
 
 def _summary(collection: Any) -> tuple[object, ...]:

@@ -614,7 +614,7 @@ def count_arguments(count: itertools.count[Any]) -> tuple[Any, ...]:
     numbers: tuple[Any, ...]
     try:
         numbers = ast.literal_eval(f"{str(count).removeprefix('count')[:-1]},)")
-    except ValueError:  # it counts in fractions, for example
+    except (SyntaxError, ValueError):  # it counts in fractions, for example
         numbers = count.__reduce__()[1]  # type: ignore[assignment]
     return numbers
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from asyncio import Queue
+from dataclasses import dataclass, field
 
 import pytest
 import ray
@@ -46,12 +47,40 @@ class Mailbox:
         return await asyncio.wait_for(self.letters.get(), 60)
 
 
+class Permits:
+    def __init__(self):
+        self.free = asyncio.Semaphore(2)
+
+    async def acquire(self):
+        await self.free.acquire()
+
+    def release(self):
+        self._give_back()
+
+    def _give_back(self):
+        self.free.release()
+
+
+@dataclass
+class Meeting:
+    arrived: int = 0
+    complete: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def arrive(self):
+        self.arrived += 1
+        if self.arrived == 2:
+            self.complete.set()
+        await self.complete.wait()
+
+
 @pytest.mark.parametrize(
     ("cls", "expected"),
     [
-        (Signal, "`Signal.wait` waits on `self.ready` for `fire`"),
-        (Gate, "`Gate.enter` waits on `self.changed` for `open`"),
-        (Mailbox, "`Mailbox.take` waits on `self.letters` for `post`"),
+        (Permits, "`Permits.acquire` can wait on `self.free` for `release`"),
+        (Meeting, "`Meeting.arrive` can wait on `self.complete` for `arrive`"),
+        (Signal, "`Signal.wait` can wait on `self.ready` for `fire`"),
+        (Gate, "`Gate.enter` can wait on `self.changed` for `open`"),
+        (Mailbox, "`Mailbox.take` can wait on `self.letters` for `post`"),
     ],
 )
 def test_a_method_that_waits_for_another_gets_a_warning(paxos_island, caplog, cls, expected):

@@ -153,7 +153,7 @@ class Turns:
             # read of the slot's messages and then advances the actor.
             awaits_mail = self.runs.live.on_arrival(turn)
             if self._copies.is_concurrent(turn):
-                if actor.turn is not None and not awaits_mail:
+                if actor.turn is not None and not (awaits_mail or _is_being_created(actor)):
                     self._copies.begin(turn)
                     return
                 actor.has_concurrent = True
@@ -198,7 +198,7 @@ class Turns:
                 break
             if not self._advance_first(actor.queue[0]):
                 break
-        if actor.has_concurrent and actor.state is not None:
+        if actor.has_concurrent and actor.state is not None and not _is_being_created(actor):
             self._copies.begin_queued(actor, self.runs.live.must_wait)
         if actor.run_mail:  # the signals for a run whose start was just dropped
             self.runs.advance(actor)
@@ -207,12 +207,16 @@ class Turns:
         """Answer the calls to `create` that are queued behind a run, which may last for days."""
         if actor.turn or actor.waits_for or actor.slot.draining:
             return
-        for turn in [each for each in actor.queue if each.method in CREATIONS and each.is_call]:
-            if turn.keyed is not None and not turn.key_checked:
+        waiting: set[Stream | None] = set()  # the callers whose earlier calls may delete the actor
+        for turn in [each for each in actor.queue if each.is_call and not self.is_query(each)]:
+            if turn.method not in CREATIONS or turn.stream in waiting:
+                waiting.add(turn.stream)
+            elif turn.keyed is not None and not turn.key_checked:
                 self._reads.look_up_key(turn, turn.keyed)
                 return
-            actor.queue.remove(turn)
-            self.record(self.note_dequeued(turn), already_exists(turn))
+            else:
+                actor.queue.remove(turn)
+                self.record(self.note_dequeued(turn), already_exists(turn))
         actor.has_creations = False
 
     def _advance_first(self, turn: Turn) -> bool:
@@ -632,6 +636,12 @@ def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:
     """
     active = actor.timers.get(fired.name)
     return active is None or active.id != fired.id
+
+
+def _is_being_created(actor: Actor) -> bool:
+    """Return whether a copy of the actor would be constructed with the wrong arguments."""
+    turns = () if actor.state else (actor.turn, *actor.queue)
+    return any(turn is not None and turn.method in CREATIONS for turn in turns)
 
 
 def _overtakes_paused(message: Turn) -> bool:

@@ -31,6 +31,7 @@ _LARGE_VALUE_ADVICE: Final = (
 _ADVICE_BY_KIND: Final = {
     "model": "raise state_bytes (up to 8 MiB)",
     "array": "raise state_bytes (up to 8 MiB), split it into the items of a paxos_ray.DurableList",
+    "value": "raise state_bytes (up to 8 MiB), split it into the items of a paxos_ray.DurableList",
 }
 _FEW_PARTS: Final = 64  # a larger container is large because of its length
 
@@ -75,7 +76,11 @@ class StateLimit:
         return f"{_ADVICE}; the largest attribute is `self.{name}`"
 
     def _large_kind(self, value: Any, depth: int = 3) -> str:
-        """Return "model" or "array" if that is what makes a value large, or else ""."""
+        """Return the key in `_ADVICE_BY_KIND` for what makes a value large, or else ""."""
+        if isinstance(value, bytes | bytearray | str):
+            return "value"
+        if isinstance(value, dict) and hasattr(value, "_metadata"):  # from torch's `state_dict`
+            return "model"
         # A user's own class with `predict` may also contain data that grows.
         installed = [base for base in type(value).__mro__ if not is_user_module(base.__module__)]
         if any(hasattr(base, "state_dict") or hasattr(base, "predict") for base in installed):
