@@ -430,6 +430,13 @@ def test_the_advice_for_a_large_state_fits_what_is_large(island, make, advice):
     assert ("DurableList" in str(raised.value)) == (advice != "model")
 
 
+@pytest.mark.parametrize(("size", "could_fit"), [(1_000, True), (1_600, False)])
+def test_a_higher_limit_is_suggested_only_if_it_could_help(island, size, could_fit):
+    with pytest.raises(TooLarge) as raised:
+        island.actors("keepers", Keeper)[1].keep(lambda: torch.nn.Linear(size, size))
+    assert ("raise state_bytes" in str(raised.value)) == could_fit
+
+
 def test_many_small_items_next_to_a_model_belong_in_a_collection(island):
     def agent():
         return [torch.nn.Linear(2, 2), [np.zeros(100) for _ in range(2_000)]]

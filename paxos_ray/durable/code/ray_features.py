@@ -29,6 +29,8 @@ _PRIMITIVES: Final = (
 _WAITS: Final = "wait", "wait_for", "get", "acquire"
 _NOTIFIES: Final = "set", "notify", "notify_all"
 _WAKES: Final = *_NOTIFIES, "put", "put_nowait", "release"
+_KEEPS: Final = {"append", "put", "put_nowait", "add"}
+_SEEDS: Final = ("random", "seed"), ("torch", "manual_seed")
 
 _INTERLEAVING_ADVICE: Final = (
     "a durable actor's methods do not interleave, so one that waits for another hangs. Make the "
@@ -55,8 +57,16 @@ def ray_feature_warnings(given: Any) -> Iterator[str]:
     for waiter, attribute, waker in _waits_between(cls, functions):
         wait = f"`{name}.{waiter}` can wait on `self.{attribute}` for `{waker}`"
         yield f"{wait}, but {_INTERLEAVING_ADVICE}"
+    if "__init__" in functions:
+        yield from _constructor_warnings(name, functions["__init__"])
+    names = {method: set(_names_in(function)) for method, function in functions.items()}
     for method, function in functions.items():
-        if {"get_runtime_context", "current_actor"} <= set(_names_in(function)):
+        is_ordinary = not is_workflow(inspect.getattr_static(cls, method, function))
+        if method[0] != "_" and is_ordinary and "create_future" in names[method]:
+            # A method that keeps its future in a container leaves it for another call or task.
+            if names[method] & _KEEPS and any("set_result" in each for each in names.values()):
+                yield f"`{name}.{method}` can wait on a future, but {_INTERLEAVING_ADVICE}"
+        if {"get_runtime_context", "current_actor"} <= names[method]:
             yield f"`{name}.{method}` uses Ray's current_actor. {OWN_HANDLE_ADVICE}"
         count = getattr(inspect.getattr_static(cls, method, None), "__ray_num_returns__", None)
         if type(count) is int and count > 1:
@@ -64,6 +74,32 @@ def ray_feature_warnings(given: Any) -> Iterator[str]:
                 f"`{name}.{method}` has num_returns={count}, but a call has a single response. "
                 f"Unpack its result instead, as in `a, b = actor.{method}()`"
             )
+
+
+def _constructor_warnings(name: str, constructor: FunctionType) -> Iterator[str]:
+    """Yield the warnings for what a constructor sets up outside of the actor's state."""
+    if {"create_task", "ensure_future"} & set(_names_in(constructor)):
+        yield (
+            f"`{name}.__init__` starts an asyncio task, but a durable actor has no event loop "
+            "between its turns. For background work, set a timer with context().every(...)"
+        )
+    if any(path[-2:] in _SEEDS for path in _global_paths_in(constructor)):
+        yield (
+            f"`{name}.__init__` seeds a global random number generator, which a host's actors "
+            "share and do not store. If later calls must be reproducible, keep a generator in an "
+            "attribute, or seed the global one in each call and run one actor per host"
+        )
+
+
+def _global_paths_in(function: FunctionType) -> Iterator[tuple[str, ...]]:
+    """Yield the dotted names that begin with a global, such as `("np", "random", "seed")`."""
+    path: tuple[str, ...] = ()
+    for instruction in dis.get_instructions(function):
+        is_attribute = path and instruction.opname in ("LOAD_ATTR", "LOAD_METHOD")
+        if instruction.opname == "LOAD_GLOBAL" or is_attribute:
+            yield (path := (*(path if is_attribute else ()), instruction.argval))
+        else:
+            path = ()
 
 
 def _waits_between(cls: type, functions: dict[str, FunctionType]) -> Iterator[tuple[str, str, str]]:

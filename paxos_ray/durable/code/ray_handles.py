@@ -30,7 +30,8 @@ OWN_HANDLE_ADVICE: Final = (
 
 HANDLE_ADVICE: Final = (
     "Such a handle works only as long as its actor and its cluster. Create the actor, or find it "
-    "with ray.get_actor, in a method that is marked with @paxos_ray.transient"
+    "with ray.get_actor, in a method that is marked with @paxos_ray.transient. That method runs "
+    "again after a reload, so make a child that has state a durable actor instead"
 )
 
 RESULT_WARNING: Final = (

@@ -18,6 +18,9 @@ from paxos_ray.machines.values.scalar_types import ATOMS
 MESSAGE_BYTES = 4 * ARGUMENT_BYTES
 """The size limit that applies separately to a call's arguments, its result and all it sends."""
 
+MAX_STATE_BYTES = 2 * MESSAGE_BYTES
+"""The highest `state_bytes` that a group can have."""
+
 
 class _NotPlain(Exception):
     pass

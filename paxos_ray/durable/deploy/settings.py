@@ -7,11 +7,10 @@ from typing import Any
 
 from paxos_ray.durable.actors import check_hosts
 from paxos_ray.durable.code import deployment
-from paxos_ray.durable.data.values import MESSAGE_BYTES
+from paxos_ray.durable.data.values import MAX_STATE_BYTES
 from paxos_ray.machines.values.checks import integer, seconds
 from paxos_ray.wire.errors import InvalidArgument
 
-MAX_STATE_BYTES = 2 * MESSAGE_BYTES
 MIN_KEEP_RUNS_S = 10
 
 _RETENTION = "keep_failed_runs_s", "keep_idle_actors_s"

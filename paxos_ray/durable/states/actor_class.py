@@ -18,10 +18,11 @@ from __future__ import annotations
 
 import inspect
 import pickle
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
+from io import IOBase
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -452,7 +453,12 @@ class ActorClass:
             try:
                 self._checked_pickle(attribute)
             except BaseException:  # noqa: BLE001 - pickling can raise anything
-                return f". The cause is `self.{name}`: declare it with @paxos_ray.transient"
+                advice = "declare it with @paxos_ray.transient"
+                if isinstance(attribute, Iterator) and not isinstance(attribute, IOBase):
+                    advice = "store its position, because a transient iterator would start over"
+                elif type(attribute).__name__ == "ObjectRef":
+                    advice = "call ray.get before the method returns, or use a workflow step"
+                return f". The cause is `self.{name}`: {advice}"
         return ""
 
 

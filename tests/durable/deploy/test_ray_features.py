@@ -1,6 +1,7 @@
 """A Ray actor class that relies on a feature that hosts lack is told what to change."""
 
 import asyncio
+import random
 from asyncio import Queue
 from dataclasses import dataclass, field
 
@@ -179,3 +180,65 @@ def test_concurrency_options_get_a_warning(paxos_island, caplog, options):
     (option,) = options
     assert f"{option} of `Harmless` is ignored" in caplog.text
     assert "do not interleave" in caplog.text
+
+
+class Batcher:
+    def __init__(self):
+        self.waiting = []
+        self.task = asyncio.get_event_loop().create_task(self._flush())
+
+    async def predict(self, value):
+        self.waiting.append(future := asyncio.get_running_loop().create_future())
+        return await future
+
+    async def _flush(self):
+        for future in self.waiting:
+            future.set_result(0)
+
+
+class Seeded:
+    def __init__(self):
+        random.seed(1)
+
+    def draw(self):
+        return random.random()
+
+
+class SeedsEachCall:
+    def __init__(self):
+        self.random = random.Random()
+        self.random.seed(1)
+
+    async def draw(self, seed):
+        random.seed(seed)
+        future = asyncio.get_running_loop().create_future()
+        future.set_result(random.random())
+        return await future
+
+
+@pytest.mark.parametrize(
+    ("cls", "expected"),
+    [
+        (Batcher, "`Batcher.__init__` starts an asyncio task"),
+        (Batcher, "`Batcher.predict` can wait on a future"),
+        (Seeded, "`Seeded.__init__` seeds a global random number generator"),
+    ],
+)
+def test_what_outlasts_a_call_on_ray_gets_a_warning(paxos_island, caplog, cls, expected):
+    paxos_island.actors("lasting", cls, hosts=1)
+    assert expected in caplog.text
+
+
+def test_what_stays_within_a_call_gets_no_warning(paxos_island, caplog):
+    paxos_island.actors("harmless", SeedsEachCall, hosts=1)
+    assert caplog.text == ""
+
+
+class Squares:
+    def start(self):
+        self.squares = (number * number for number in range(9))
+
+
+def test_an_iterator_is_not_sent_to_a_transient_attribute(paxos_island):
+    with pytest.raises(paxos_ray.CannotSnapshot, match=r"`self\.squares`: store its position"):
+        paxos_island.actors("squares", Squares, hosts=1)[1].start()

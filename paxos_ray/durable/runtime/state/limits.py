@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from paxos_ray.durable.collections.table import ItemChanges
+from paxos_ray.durable.data.values import MAX_STATE_BYTES
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_kinds import STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
@@ -25,14 +26,9 @@ _STATE_STEP_BYTES: Final = 256  # pickle sizes vary slightly, even for equal val
 
 _ADVICE: Final = "Keep data that grows in a paxos_ray.DurableList or DurableDict"
 _LARGE_VALUE_ADVICE: Final = (
-    "If this {kind} never changes, load it in a @paxos_ray.transient attribute. Otherwise, "
-    "{other}, or save each version to shared storage and keep only its path"
+    "If this {kind} never changes, load it in a @paxos_ray.transient attribute. Otherwise, save "
+    "each version to shared storage and keep only its path"
 )
-_ADVICE_BY_KIND: Final = {
-    "model": "raise state_bytes (up to 8 MiB)",
-    "array": "raise state_bytes (up to 8 MiB), split it into the items of a paxos_ray.DurableList",
-    "value": "raise state_bytes (up to 8 MiB), split it into the items of a paxos_ray.DurableList",
-}
 _FEW_PARTS: Final = 64  # a larger container is large because of its length
 
 
@@ -57,26 +53,32 @@ class StateLimit:
         if size > limit:
             raise TooLarge(
                 f"the call was undone: the state of this {name} would have {size:,} bytes, and the "
-                f"limit is {limit:,} (see state_bytes of island.actors). {self._advice(actor)}"
+                f"limit is {limit:,} (see state_bytes of island.actors). "
+                + self._advice(actor, size)
             )
         if not self._has_warned:
             self._has_warned = True
             self._warn(
                 f"the state of a {name} has grown to {size:,} bytes, and each change stores all of "
-                f"it. Above {limit:,} (state_bytes), calls raise TooLarge. {self._advice(actor)}"
+                f"it. Above {limit:,} (state_bytes), calls raise TooLarge. "
+                + self._advice(actor, size)
             )
 
-    def _advice(self, actor: Any) -> str:
+    def _advice(self, actor: Any, size: int) -> str:
         name = self._class.largest_attribute(actor)
         if not name:
             return _ADVICE
         if kind := self._large_kind(attributes_of(actor)[name]):
-            advice = _LARGE_VALUE_ADVICE.format(kind=kind, other=_ADVICE_BY_KIND[kind])
+            advice = _LARGE_VALUE_ADVICE.format(kind=kind)
+            if kind != "model":
+                advice += ", or split it into the items of a paxos_ray.DurableList"
+            if max(size, self._state_bytes) < MAX_STATE_BYTES:
+                advice += ". You can also raise state_bytes, up to 8 MiB"
             return f"The largest attribute is `self.{name}`. {advice}"
         return f"{_ADVICE}; the largest attribute is `self.{name}`"
 
     def _large_kind(self, value: Any, depth: int = 3) -> str:
-        """Return the key in `_ADVICE_BY_KIND` for what makes a value large, or else ""."""
+        """Return "model", "array" or "value" if that is what makes a value large, or else ""."""
         if isinstance(value, bytes | bytearray | str):
             return "value"
         if isinstance(value, dict) and hasattr(value, "_metadata"):  # from torch's `state_dict`
