@@ -62,7 +62,9 @@ def arguments_of(call: Any) -> dict[str, Any]:
     """Return a value for each required argument of a method."""
     arguments: dict[str, Any] = {}
     for name, parameter in inspect.signature(call).parameters.items():
-        if parameter.default is parameter.empty:
+        if name == "receipt":
+            arguments[name] = 1, "", (), (1, 1), 0
+        elif parameter.default is parameter.empty or name == "period_s":
             kind = str(parameter.annotation)
             arguments[name] = (
                 1
