@@ -24,6 +24,20 @@ class Hotel:
             await step(note, "cancelled")
             raise
 
+    @paxos_ray.workflow
+    async def book_slowly(self):
+        request = await context().request("book")
+        await context().receive("approval")
+        await step(note, "booking")
+        await asyncio.sleep(100)
+        await step(note, "booked")
+        request.reply("booked")
+
+    @paxos_ray.workflow
+    async def delegate(self, run):
+        request = await context().request("book")
+        request.reply(await step(run.result))
+
 
 def ask(run):
     run.ask("book", timeout_s=0)
@@ -61,6 +75,20 @@ async def withdraw_async(runs):
         await run.cancel_async()
 
 
+def fail_once(runs):
+    from tests.durable import outside
+
+    note("undoing")
+    if outside.notes.count("undoing") == 1:
+        raise OSError("try again")
+
+
+def hang():
+    from tests.durable import outside
+
+    outside.hold("hang")
+
+
 def ignore(runs):
     note("ignored")
 
@@ -69,12 +97,20 @@ STEPS = {
     function.__name__: function
     for function in (
         *(ask, ask_async, result, block, try_asking, try_result),
-        *(withdraw, withdraw_async, ignore),
+        *(withdraw, withdraw_async, fail_once, ignore),
     )
 }
 
 
 class Guest:
+    @paxos_ray.workflow
+    async def book_and_hang(self, run):
+        with suppress(TimedOut):
+            await step(run.ask, "book", timeout_s=0)
+        with suppress(TimedOut):
+            await step.options(timeout_s=1)(hang)
+        await step.options(undo=True)(ignore, [run])
+
     @paxos_ray.workflow
     async def book(self, runs, way, undos, options, undo_options, pauses=False):
         """Give up on each run, and then run the `undos`."""

@@ -125,6 +125,23 @@ class StepOptions(NamedTuple):
         return copyreg.__newobj__, (StepOptions, *fields)  # type: ignore[attr-defined]
 
 
+class SignalWait(NamedTuple):
+    """A `run` that only waits for `signals`, so an undo waits for `callee` until `due_ms`."""
+
+    callee: Callee
+    run: Callee
+    signals: str
+    due_ms: float
+
+    @property
+    def advice(self) -> str:
+        """The text for `Attempt.advice`."""
+        return (
+            f" ({self.run} only waits for {self.signals}: send it, cancel that run, or start the "
+            "undo with `paxos-ray runs restart-step`)"
+        )
+
+
 @dataclass(slots=True, eq=False)
 class Step:
     """A step that has no outcome yet.
@@ -190,6 +207,8 @@ class Step:
     """For an undo: whether its function is `Run.cancel`."""
     exempt: frozenset[Callee] = frozenset()
     """For an undo: the callees that it does not wait for, although later undos do."""
+    overdue: Sequence[SignalWait] = ()
+    """For an undo: the waits that make callees `exempt` for as long as they last."""
     dropped: Sequence[Callee] = ()
     """For an undo: callees from `UndoSteps.dropped`, which only cause a warning."""
 

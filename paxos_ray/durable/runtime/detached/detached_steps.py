@@ -32,7 +32,7 @@ from paxos_ray.durable.runtime.steps.callee_waits import (
     await_callees,
     read_detached_callees,
 )
-from paxos_ray.durable.runtime.steps.open_callees import warn_of_dropped
+from paxos_ray.durable.runtime.steps.open_callees import recheck_overdue, warn_of_dropped
 from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
@@ -133,6 +133,8 @@ class DetachedSteps:
             attempt.reads_callees = True
         if attempt.reads_callees:
             await read_detached_callees(self._client, self._runner.name, attempt)
+        if not (attempt.is_detached and attempt.step.options.limit):  # it would keep its permit
+            await recheck_overdue(self._client, self._runner, attempt)
         only_waits = attempt.step.options.detached and not attempt.is_detached
         if only_waits or attempt.awaited_callee is not None:
             self._release(attempt)

@@ -26,7 +26,7 @@ from paxos_ray.durable.data.protocol import BARRIER, ActorName
 from paxos_ray.durable.runtime.deadlocks.circles import is_waiting_for
 from paxos_ray.durable.runtime.detached.process_waits import awaited_runs_of
 from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.durable.runtime.steps.open_callees import GONE, signal_wait_of
+from paxos_ray.durable.runtime.steps.open_callees import GONE, recheck_overdue, signal_wait_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
@@ -91,6 +91,17 @@ async def _stored_callees(
 
 async def await_callees(client: Client, runner: Runner, undo: Attempt, advise: Advise) -> None:
     """Wait until the callees in `undo.awaited` finish or the undo is stopped."""
+    while undo.awaited_callee is not None:
+        await _await_each(client, runner, undo, advise)
+        if undo.is_over or client.closed:
+            return
+        await recheck_overdue(client, runner, undo)
+    for wait in undo.step.overdue if undo.refusal is None else ():  # unless it is put back
+        values = undo.method, wait.run, wait.signals
+        runner.report_mistake(undo.actor.key, undo.run_id, _SIGNAL_WARNING, *values)
+
+
+async def _await_each(client: Client, runner: Runner, undo: Attempt, advise: Advise) -> None:
     for callees in undo.awaited:
         for wait, callee in callees.copy().items():
             if wait not in callees:  # another undo already saw it finish
@@ -126,7 +137,7 @@ async def await_callees(client: Client, runner: Runner, undo: Attempt, advise: A
 async def _until_exempt(
     client: Client, runner: Runner, undo: Attempt, callee: Callee, advise: Advise
 ) -> None:
-    """Keep an undo's advice current until its `SignalWait` is due, and then log a warning."""
+    """Keep an undo's advice current until its `SignalWait` is due, and then exempt the callee."""
     backoff = Backoff(*_SEARCH_BACKOFF_S)
     while True:
         wait = await signal_wait_of(client, undo, callee)
@@ -134,8 +145,7 @@ async def _until_exempt(
             break
         advise(undo, "" if wait is None else wait.advice)
         await asyncio.sleep(backoff.next_s())
-    values = undo.method, wait.run, wait.signals
-    runner.report_mistake(undo.actor.key, undo.run_id, _SIGNAL_WARNING, *values)
+    undo.step.overdue = [*undo.step.overdue, wait]
     undo.step.exempt |= {callee}
 
 

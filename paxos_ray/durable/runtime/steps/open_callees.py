@@ -9,16 +9,18 @@ undos keep waiting, and their run's status says why.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from math import inf
 from sys import maxsize
-from typing import Final, NamedTuple
+from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.port import ask_island
+from paxos_ray.durable.data.protocol import ActorName
+from paxos_ray.durable.runtime.deadlocks.circles import follow_waits
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.workflows.client.request_names import only_signals_in
-from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.durable.workflows.steps import Attempt, SignalWait
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.rows import fields_of, parser_of
 from paxos_ray.machines.actors.schema.run_rows import BEGUN, ENDED, WAITING, RunRecord
@@ -29,6 +31,8 @@ from paxos_ray.machines.errors import ActorErased, UnknownObject, UnknownRun, Wr
 GONE: Final = UnknownRun, UnknownObject, WrongRunState, ActorErased
 """The errors that mean that a callee will do no more work."""
 
+_SEARCH_TIMEOUT_S: Final = 5.0
+
 _DROPPED_WARNING: Final = (
     "starts its undo {} while {} is still open, because the step that waited for it returned "
     "normally. That work may happen after the undo. To make the undo wait, let TimedOut propagate "
@@ -36,33 +40,43 @@ _DROPPED_WARNING: Final = (
 )
 
 
-class SignalWait(NamedTuple):
-    """A `run` that holds back an undo until `due_ms`, and only waits for `signals`."""
-
-    run: Callee
-    signals: str
-    due_ms: float
-
-    @property
-    def advice(self) -> str:
-        """The text for `Attempt.advice`."""
-        return (
-            f" (the run {self.run.run_id!r} only waits for {self.signals}: send it, cancel that "
-            "run, or start the undo with `paxos-ray runs restart-step`)"
-        )
-
-
 async def signal_wait_of(client: Client, undo: Attempt, callee: Callee) -> SignalWait | None:
-    """Return the wait of the callee's run, if only a signal or request can end it."""
-    record = await _open_run(client, callee)
-    if record is None or record.state != WAITING or not (signals := only_signals_in(record.note)):
+    """Return the wait of the callee's run, or of a run that it follows, for a signal or request."""
+    if (record := await _open_run(client, callee)) is None:
         return None
+    if not (signals := _signals_of(record)):
+        return await _indirect_wait(client, callee)
     step = undo.step
     run = Callee(callee.group, callee.key, record.id)
     is_limited = step.cancels_run or (callee.request_key and run in undo.passed_runs)
     grace_s = step.options.grace_s if is_limited else inf
     # The record may predate a request that the run is about to receive.
-    return SignalWait(run, signals, max(record.changed_ms, step.called_ms) + 1000 * grace_s)
+    return SignalWait(callee, run, signals, max(record.changed_ms, step.called_ms) + 1000 * grace_s)
+
+
+async def _indirect_wait(client: Client, callee: Callee) -> SignalWait | None:
+    """Find a run that only waits for signals, and that the callee awaits or is queued behind."""
+    waits = follow_waits(client, [ActorName(callee.group, callee.key)], is_complete=True)
+    with suppress(Exception):  # a host did not respond, and the search is repeated later
+        async with asyncio.timeout(_SEARCH_TIMEOUT_S), aclosing(waits):
+            async for (*_, (group, key, _)), targets in waits:
+                record = None if targets else await _open_run(client, Callee(group, key))
+                if record is not None and (signals := _signals_of(record)):
+                    return SignalWait(callee, Callee(group, key, record.id), signals, inf)
+    return None
+
+
+def _signals_of(record: RunRecord) -> str:
+    return only_signals_in(record.note) if record.state == WAITING else ""
+
+
+async def recheck_overdue(client: Client, runner: Runner, undo: Attempt) -> None:
+    """Make an undo wait again for the `overdue` callees that have resumed."""
+    step = undo.step
+    earlier = step.overdue
+    waits = [await signal_wait_of(client, undo, wait.callee) for wait in earlier]
+    step.overdue = [wait for wait in waits if wait and wait.due_ms <= runner.now_ms()]
+    step.exempt -= {wait.callee for wait in earlier} - {wait.callee for wait in step.overdue}
 
 
 async def warn_of_dropped(client: Client, runner: Runner, undo: Attempt) -> None:

@@ -19,10 +19,17 @@ def slow(*values):
 
 
 @pytest.fixture
-def book(island):
-    hotels = island.actors("hotels", Hotel)
-    guests = island.actors("guests", Guest, limits={"api": paxos_ray.Limit(at_once=1)})
+def hotels(island):
+    return island.actors("hotels", Hotel)
 
+
+@pytest.fixture
+def guests(island):
+    return island.actors("guests", Guest, limits={"api": paxos_ray.Limit(at_once=1)})
+
+
+@pytest.fixture
+def book(hotels, guests):
     def book(way, undos, options=None, undo_options=None, count=1, pauses=False, **hotel):
         """Return the guest's run and the hotels' runs."""
         is_asked = "result" not in way and way != "call"
@@ -87,6 +94,82 @@ def test_advance_starts_the_undo_on_time(island, book):
     island.advance(600_000)
     status = run.status()
     assert (status.state, (status.changed - status.created).total_seconds()) == ("completed", 30)
+
+
+@pytest.mark.parametrize(
+    "undo_options", [{}, slow({"limit": "api"}), slow(DETACHED | {"limit": "api"})]
+)
+def test_an_undo_waits_again_for_a_run_that_resumed(island, hotels, guests, caplog, undo_options):
+    children = hotels[0].book_slowly.start(), hotels[1].book.start(patience_s=60)
+    run = guests["ann"].book.start(children, "direct", ["ignore"], {}, undo_options)
+    await_advice(run)
+    island.advance(40_000)
+    children[0].signal("approval")
+    island.advance(200_000)
+    run.result(SOON_S)
+    assert outside.notes == ["booking", "booked", "ignored"]
+    assert RELEASE not in caplog.text
+
+
+def test_the_warning_appears_when_the_undo_starts(island, hotels, guests, caplog):
+    children = hotels[0].book.start(), hotels[1].book.start(patience_s=60)
+    run = guests["ann"].book.start(children, "direct", ["ignore"], {}, {})
+    island.advance(59_000)
+    assert RELEASE not in caplog.text
+    island.advance(1_000)
+    run.result(SOON_S)
+    assert RELEASE in caplog.text
+
+
+def test_a_run_may_resume_while_the_undo_waits_for_a_thread(island, hotels, guests):
+    child = hotels[0].book_slowly.start()
+    run = guests["ann"].book_and_hang.start(child)
+    outside.wait("hang")
+    island.advance(1_000, hanging="hang")
+    await_advice(run)
+    island.advance(40_000, hanging="hang")
+    child.signal("approval")
+    until(lambda: "booking" in outside.notes)
+    outside.release("hang")
+    island.advance(200_000)
+    run.result(SOON_S)
+    assert outside.notes == ["booking", "booked", "ignored"]
+
+
+def test_the_next_attempt_waits_for_a_run_that_resumed(island, hotels, guests):
+    child = hotels[0].book_slowly.start()
+    run = guests["ann"].book.start([child], "direct", ["fail_once"], {}, {"attempts": 2})
+    island.advance(30_000)
+    child.signal("approval")
+    island.advance(200_000)
+    run.result(SOON_S)
+    assert outside.notes == ["undoing", "booking", "booked", "undoing"]
+
+
+@pytest.mark.parametrize("remedy", ["signal", slow("cancel"), slow("restart")])
+@pytest.mark.parametrize("place", [slow("child"), "grandchild", "queue"])
+def test_the_advice_names_the_run_and_ends_the_wait(island, hotels, guests, place, remedy):
+    child = blocker = hotels[0].book.start(is_asked=place == "child")
+    if place == "grandchild":
+        child = hotels[1].delegate.start(blocker)
+    elif place == "queue":
+        child = hotels[0].book.start(patience_s=1)
+    undo = "unbook" if place == "child" else "ignore"
+    run = guests["ann"].book.start([child], "direct", [undo], {}, {})
+    await_advice(run)
+    run.cancel()  # an undo is never interrupted
+    island.advance(600_000, hanging="result")
+    assert outside.notes == []
+    assert f"the run {blocker.id!r} of hotels[0] only waits" in run.status().waits_for
+    if remedy == "signal":
+        blocker.signal("approval")
+    elif remedy == "cancel":
+        blocker.cancel()
+    else:
+        assert run.restart_step(run.steps()[-1].name)
+    island.advance(1_000, hanging="result")
+    until(lambda: run.status().has_ended)
+    assert outside.notes[-1] in ("unbooked", "ignored")
 
 
 def test_later_undos_still_wait_for_the_run(island, book):
@@ -158,7 +241,7 @@ def test_the_status_names_the_run_that_a_call_waits_for(island, book):
     run, child = book("call", ["unbook"], {"timeout_s": 60})
     island.advance(60_000, hanging="hotels.book")
     await_advice(run)
-    assert f"the run {child.id!r} only waits" in run.status().waits_for
+    assert f"the run {child.id!r} of hotels[0] only waits" in run.status().waits_for
 
 
 @pytest.mark.parametrize("is_killed", [False, slow(True)])
