@@ -12,7 +12,7 @@ import pytest
 from paxos_ray import testing
 from paxos_ray.durable.workflows.client import asking
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released import groups
+from tests.released import groups, guests
 from tests.released.installed import unpacked
 from tests.released.replies import FILE, STEPS_FILE
 from tests.support.soon import SOON_S
@@ -50,6 +50,19 @@ with testing.island() as island:
     desks = groups["adopt"](island, "desks", pickle.load(sys.stdin.buffer))
     island.kill_hosts()
     print(desks.run("e", "r").result(90))
+"""
+
+DROPPED_ON_OLD_HOST = """
+import pickle, runpy, sys
+from paxos_ray import __version__, testing
+
+assert __version__ == "0.17.0"
+groups = runpy.run_path(sys.argv[1])
+with testing.island() as island:
+    run = groups["adopt"](island, "guests", pickle.load(sys.stdin.buffer)).run("ann", "r")
+    island.kill_hosts()
+    run.signal("go")
+    print(run.result(90), [len(step.attempts) for step in run.steps()])
 """
 
 
@@ -90,6 +103,21 @@ def test_a_host_of_the_previous_release_does_not_wait_for_a_stored_request():
     command = [sys.executable, "-c", UNDO_ON_OLD_HOST, groups.__file__]
     saved = STEPS_FILE.read_bytes()
     assert subprocess.check_output(command, input=saved, cwd=unpacked("0.16.0")) == b"undone\n"
+
+
+def test_an_undo_warns_about_the_callee_in_a_stored_result(caplog):
+    with testing.island() as island:
+        run = groups.adopt(island, "guests", pickle.loads(guests.FILE.read_bytes())).run("ann", "r")
+        run.signal("go")
+        assert run.result(SOON_S) == "undone"
+    assert "the run 'r' of guests['hotel'] is still open" in caplog.text
+
+
+def test_an_earlier_host_replays_a_result_with_callees_and_does_not_wait_for_them():
+    command = [sys.executable, "-c", DROPPED_ON_OLD_HOST, groups.__file__]
+    saved = guests.FILE.read_bytes()
+    output = subprocess.check_output(command, input=saved, cwd=unpacked("0.17.0"))
+    assert output == b"undone [1, 1]\n"
 
 
 def test_an_old_host_passes_a_request_on_unread():
