@@ -41,7 +41,10 @@ class IslandClient:
 
 
 gateway_checks: dict[IslandId, Callable[[IslandId], Any]] = {}
-"""For each attached gateway, a function that returns its client if it serves the given island."""
+"""For each attached gateway, a function that returns its client if it serves the given island.
+
+Otherwise, it returns False, or None while the gateway is still expected to identify itself.
+"""
 
 own_gateways: dict[IslandId, dict[IslandId, Any]] = {}
 """The clients that those functions have returned, by island and gateway."""
@@ -52,19 +55,20 @@ class OwnIslands(dict[IslandId, bool]):
 
     A worker may share a module with its web servers, and so call its own island through a gateway.
     Such handles keep their ID and their connection, but follow the rules for the own island. This
-    is a dict so that the usual case costs no call. A lookup may briefly await a gateway's greeting.
+    is a dict so that the usual case costs no call. A lookup may briefly await a gateway's greeting,
+    and returns None if that is still expected.
     """
 
     def __init__(self, own: IslandId) -> None:
         super().__init__({own: True})
         self._own = own
 
-    def __missing__(self, island: IslandId) -> bool:
+    def __missing__(self, island: IslandId) -> bool | None:
         check = gateway_checks.get(island) if island.name == self._own.name else None
-        client = None if check is None else check(self._own)
-        if client is not None:
+        client = False if check is None else check(self._own)
+        if client:
             own_gateways.setdefault(self._own, {})[island] = client
-        return client is not None
+        return client and True
 
 
 def is_same_island(one: IslandClient, other: IslandClient) -> bool:

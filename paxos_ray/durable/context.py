@@ -48,7 +48,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.operations import Operation, without_key
 from paxos_ray.machines.pickling.annotations import cached_signature
-from paxos_ray.machines.pickling.applications import Application
+from paxos_ray.machines.pickling.applications import Application, turn_imports
 from paxos_ray.machines.values.argument_kinds import PLAIN
 from paxos_ray.machines.values.checks import Duration, milliseconds, native, text
 from paxos_ray.wire.errors import InvalidArgument
@@ -75,6 +75,8 @@ _FOR_WORKFLOWS: Final = frozenset(
 )
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
+_SILENT_GATEWAY: Final = "a send waits for the gateway at {} to say which island it serves"
+
 
 class ActorGroup(Protocol):
     """The interface that a context needs from its host. See `runtime.runner.Runner`."""
@@ -83,11 +85,14 @@ class ActorGroup(Protocol):
     id: str
     island: HostIsland
     island_id: IslandId
-    is_own: Mapping[IslandId, bool]
     functions: Mapping[str, Callable[..., Any]]
     max_waiting: int
     application: Application | None
     schedules: StoredSchedules
+
+    @property
+    def is_own(self) -> Mapping[IslandId, bool | None]:
+        """See `OwnIslands`."""
 
     def full(self) -> Mapping[str, int]:
         """See `Host.full`."""
@@ -462,7 +467,7 @@ class ActorContext(CallingContext):
 
     def _is_of(self, island: IslandId, actor: ActorName | None) -> bool:
         own_name = self._group.name, self._invocation.actor_key
-        return actor == own_name and self._group.is_own[island]
+        return actor == own_name and bool(self._group.is_own[island])
 
     def _is_erased(self) -> bool:
         return self._invocation.is_erased
@@ -479,7 +484,9 @@ class ActorContext(CallingContext):
         return bool(method) and self._is_of(island, actor) and method in handlers
 
     def _may_send_to(self, island: IslandId) -> bool:
-        return self._group.is_own[island]
+        if (is_own := self._group.is_own[island]) is None:  # the host retries this turn later
+            turn_imports.failure = _SILENT_GATEWAY.format(island.location)
+        return bool(is_own)
 
     def _check_message(self, message: Message) -> None:
         self._check_open()

@@ -105,7 +105,7 @@ class AttachedProxy(IslandProxy):
     def check_new_worker(self) -> None:
         """If a new worker has just started, wait to learn whether it runs the same island."""
 
-    def serves(self, own: IslandId) -> bool:
+    def serves(self, own: IslandId) -> bool | None:
         """Return whether this is a gateway of `own`, an island whose actors run in this process."""
         return False
 

@@ -57,6 +57,9 @@ REJECTION_S = 5.0
 GREETING_TIMEOUT_S = 5.0
 """How long a durable actor waits to learn whether a gateway serves its own island."""
 
+MAX_UNKNOWN_S = 60.0
+"""How long work that sends through a silent gateway is postponed, before that is rejected."""
+
 _END_SESSION_TIMEOUT_S = 1.0
 
 _NO_GREETING = (
@@ -90,6 +93,7 @@ class GatewayProxy(AttachedProxy):
         self._rejection = Deadline(None)
         self._welcome: GatewayWelcome | None = None  # the latest
         self._is_greeted = threading.Event()  # also set when waiting for that is futile
+        self._patience: Deadline | None = Deadline(MAX_UNKNOWN_S)  # None while it is connected
         super().__init__(target, unpickle)
         self.value_stores = GatewayValueStores(self)
 
@@ -103,8 +107,8 @@ class GatewayProxy(AttachedProxy):
         if self._line is not None:
             self.client.leave_session(_END_SESSION_TIMEOUT_S)
 
-    def serves(self, own: IslandId) -> bool:
-        """Return whether the gateway serves `own`, an island whose actors run in this process."""
+    def serves(self, own: IslandId) -> bool | None:
+        """Return whether the gateway serves this process's island `own`, or None if unknown."""
         # The gateway needs a moment to find a worker that has restarted within this process.
         is_unknown = self._welcome is None or self._welcome.worker_pid == os.getpid()
         may_block = asyncio._get_running_loop() is not self._loop  # noqa: SLF001 - it does not raise
@@ -113,7 +117,9 @@ class GatewayProxy(AttachedProxy):
             if not self._is_greeted.wait(limit_s):
                 self._is_greeted.set()
                 log.warning(_NO_GREETING, self._target.location)
-        return self._shows(own)
+        patience = self._patience  # read first, because a greeting may arrive at any moment
+        may_respond = is_unknown and self.running and patience and not patience.expired
+        return self._shows(own) or (None if may_respond else False)
 
     def _shows(self, own: IslandId) -> bool:
         """Return whether the latest welcome came from the running worker or cluster of `own`."""
@@ -170,6 +176,7 @@ class GatewayProxy(AttachedProxy):
         super()._forget_owner()
         if self.running:
             self._is_greeted.clear()
+            self._patience = Deadline(MAX_UNKNOWN_S)
 
     @override
     async def _wait_to_retry(self) -> None:
@@ -219,6 +226,7 @@ class GatewayProxy(AttachedProxy):
         if welcome.python != PYTHON:
             other_pythons.add(welcome.python)
         self._welcome = welcome
+        self._patience = None
         self._is_greeted.set()
         self._last_used = candidate
         self._backoff.reset()

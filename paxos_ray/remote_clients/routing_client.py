@@ -10,7 +10,7 @@ import atexit
 import threading
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from typing_extensions import override
 
@@ -92,9 +92,9 @@ class RoutingClient(IslandClient):
             proxy = self._connect()
         return proxy.client
 
-    def _client_if_serving(self, own: IslandId) -> Client | None:
+    def _client_if_serving(self, own: IslandId) -> Client | Literal[False] | None:
         client = self._current()
-        return client if self._proxy is not None and self._proxy.serves(own) else None
+        return self._proxy is not None and self._proxy.serves(own) and client
 
     def _local_client(self) -> Client | None:
         own = self._embedded_client() if embedded_islands else None

@@ -8,6 +8,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import CircularCall, TimedOut, context, step, workflow
+from tests.durable.trips import note
 from tests.support.gateways import SECRET
 from tests.support.soon import SOON_S, until
 
@@ -63,6 +64,15 @@ class Desk:
             function = {"call": call, "wait": wait, "ask": ask}[way]
             await step.options(**options)(function, place, context().key + " hotel")
         await step.options(undo=True)(record, "unbooked")
+
+    @workflow
+    async def notify_after_step(self, place):
+        await step(note, "charged")
+        self.notify(place)
+        await context().receive("next")
+
+    def forward(self, place):
+        context().actors[context().key].notify.send(place)
 
     @workflow
     async def notify_twice(self, place):

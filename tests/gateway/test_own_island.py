@@ -8,6 +8,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import InvalidArgument
+from tests.durable import outside
 from tests.durable.runs import reaches
 from tests.gateway.own_island import Desk, check_cycle, check_send, check_undo, place_of, shop
 from tests.released.installed import SERVED, unpacked
@@ -17,6 +18,8 @@ from tests.support.logged_errors import python_path
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
+
+PROXY = "paxos_ray.remote_clients.gateway_proxy"
 
 
 @pytest.fixture
@@ -118,11 +121,77 @@ def test_an_undo_waits_for_a_request_that_the_gateway_has_yet_to_forward(desks, 
     run.result(SOON_S)
 
 
+@pytest.fixture
+def revive(gateway, gateways, tmp_path, monkeypatch):
+    """Kill the gateway before its first use, and return a function that restarts it."""
+    monkeypatch.setattr(f"{PROXY}.GREETING_TIMEOUT_S", 0.1)
+    outside.notes.clear()
+    gateway.process.kill()
+    gateway.process.wait()
+    return lambda folder="state": gateways.start("--address", tmp_path / folder, port=gateway.port)
+
+
+def test_a_run_waits_for_a_gateway_that_is_down(desks, gateway, revive):
+    run = desks["ann"].notify_after_step.start(place_of(gateway))
+    until(lambda: run.status().state in ("paused", "failed"))
+    assert f"waits for the gateway at {gateway.url}" in run.status().error
+    revive()
+    run.signal("next")
+    run.result(SOON_S)
+    until(lambda: desks["ann"].read() == ["sent"])
+    assert outside.notes == ["charged"]
+
+
+def test_a_message_waits_for_a_gateway_that_is_down(desks, gateway, revive):
+    desks["ann"].forward(place_of(gateway))
+    until(lambda: "waits for the gateway" in str(desks.status()))
+    revive()
+    until(lambda: desks["ann"].read() == ["sent"])
+
+
+def test_a_waiting_run_is_rejected_if_the_gateway_serves_another_island(
+    desks, gateway, revive, tmp_path
+):
+    run = desks["ann"].notify_after_step.start(place_of(gateway))
+    reaches(run, "paused")
+    (tmp_path / "other").mkdir()
+    with Shop(tmp_path / "other") as other:
+        other.start_worker()
+        revive("other/state")
+        for _ in range(2):
+            with pytest.raises(InvalidArgument, match="cannot be part of a commit"):
+                run.result(SOON_S)
+            run.retry()
+
+
+def test_a_run_that_gave_up_on_the_gateway_can_be_retried(
+    desks, gateway, revive, start_worker, monkeypatch
+):
+    monkeypatch.setattr(f"{PROXY}.MAX_UNKNOWN_S", 0.5, raising=False)
+    run = desks["ann"].notify_after_step.start(place_of(gateway))
+    reaches(run, "failed")
+    run.retry()
+    with pytest.raises(InvalidArgument, match="cannot be part of a commit"):
+        run.result(SOON_S)
+    revived = revive()
+    shop(place_of(gateway)).objects()
+    run.retry()
+    until(lambda: run.status().state in ("waiting", "failed"))
+    revived.process.kill()
+    disconnect(f":{gateway.port}")  # the replay must not need the gateway
+    desks = start_worker()
+    run = desks.run("ann", run.id)
+    run.signal("next")
+    run.result(SOON_S)
+    until(lambda: desks["ann"].read() == ["sent"])
+
+
 @pytest.mark.parametrize("first", ["sent", "rejected"])
 def test_a_replay_does_not_depend_on_the_gateway(
     desks, gateway, gateways, start_worker, tmp_path, monkeypatch, caplog, first
 ):
-    monkeypatch.setattr("paxos_ray.remote_clients.gateway_proxy.GREETING_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(f"{PROXY}.GREETING_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(f"{PROXY}.MAX_UNKNOWN_S", 0.5, raising=False)
     if first == "sent":
         shop(place_of(gateway)).objects()
     else:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from datetime import datetime
+from functools import partial
 from hashlib import blake2b
 from random import Random
 from typing import Any, NoReturn
@@ -330,9 +331,7 @@ class RunContext(ContextOfRun):
         # 0.16 compared only the names. Recording each rejection lets its runs replay such messages.
         # A replay therefore also needs no gateway.
         rejection = self._new_id("another island with this name")
-        if not self._execution.is_replaying and self._group.is_own[island]:
-            return True
-        return not self._execution.patched(rejection)
+        return not self._execution.rejects(rejection, partial(super()._may_send_to, island))
 
     def _warn_of_own_start(self, island: IslandId, actor: ActorName, id: str, text: str) -> None:
         if not self._execution.is_replaying:

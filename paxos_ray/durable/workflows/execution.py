@@ -163,6 +163,7 @@ class Execution:
         """Whether `unwind` was called."""
         self._had_ended = False  # whether the method ended before `unwind`
         self._patches: dict[str, bool] = {}  # results of `patched`
+        self._retried_patches: Collection[str] = ()  # `History.last_patches`, just after a retry
         self._drafts: Drafts | None = None
         self._request_counts: dict[str, int] = {}  # number of `request` calls, by name
 
@@ -259,6 +260,8 @@ class Execution:
         self.is_replaying = True
         self._entries = history.entries
         self._patches = dict.fromkeys(history.patches, True)
+        if history.entries[-1].kind == journal.RETRY:
+            self._retried_patches = history.last_patches
         self.undone_starts = history.undone_starts
         self.attempts.restore(history, has_continued=self.continuations > 0)
         self.arguments.begin_replay(history.contents, history.changing)
@@ -269,7 +272,7 @@ class Execution:
     def end_replay(self) -> None:
         """Switch to new entries once the code has matched the journal. Called by `Replay`."""
         self.is_replaying = False
-        self._entries = ()
+        self._entries = self._retried_patches = ()
         self.arguments.end_replay()
         self.reads_contents = self.version >= Version.CONTENTS
         if self.version < Version.FUNCTIONS:
@@ -455,6 +458,20 @@ class Execution:
             if not self.is_replaying:
                 self._reaction.patches.append(name)
         return self._patches[name]
+
+    def rejects(self, patch: str, is_allowed: Callable[[], bool]) -> bool:
+        """Return whether a message is rejected, and record that as `patch` for replays.
+
+        A retry asks again about a rejection that failed the run, and records if it was lifted.
+        """
+        lifted = f"{patch} lifted"
+        if lifted in self._patches:
+            return False
+        if (self.is_replaying and patch not in self._retried_patches) or not is_allowed():
+            return self.patched(patch)
+        if patch in self._patches:
+            self._reaction.patches.append(lifted)
+        return False
 
     def check_cancellation(self) -> None:
         """Raise `CancelledError` if a cancellation was deferred for undo steps."""

@@ -51,7 +51,7 @@ class _TurnImports(threading.local):
     """
 
     failure = ""
-    """Describes the import that the turn has to wait for, if any."""
+    """Describes the import or gateway that the turn has to wait for, if any."""
 
     untimed: Callable[[], AbstractContextManager[None]] = nullcontext
     """Suspends the turn's timeout."""

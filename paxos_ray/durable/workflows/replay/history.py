@@ -44,6 +44,8 @@ class History:
         """The steps that have had a detached attempt."""
         self.sent: Counter[str] = Counter()
         self.patches: set[str] = set()
+        self.last_patches: tuple[str, ...] = ()
+        """The patches from the last time that the method ran, unless it also started any work."""
         self.known: set[str] = set()
         """The steps that have started, unless a retry rewound past their start."""
         self.attempts: Counter[str] = Counter()
@@ -189,6 +191,10 @@ class History:
         if entry.sent:
             self.sent.update(entry.sent)
         self.patches.update(entry.patches)
+        if entry.sent or entry.began:
+            self.last_patches = ()
+        elif entry.kind in journal.FOR_THE_METHOD and not entry.is_batched:
+            self.last_patches = entry.patches
         self.host = entry.process or self.host
         self.entries.append(entry)
 
