@@ -70,7 +70,7 @@ class _AwaitsOffer(ChangeMethod[P, R]):
     """A form of `acquire`, whose errors name the method that the user called."""
 
     def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        claim_ms, *rest = args
+        claim_ms, *rest = self.in_order(args, kwargs)
         accepted, _ = Machine.changes["acquire"].accept(plain_arguments("acquire", tuple(rest)))
         return claim_ms, *accepted
 
