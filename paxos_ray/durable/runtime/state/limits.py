@@ -68,7 +68,8 @@ class StateLimit:
         name = self._class.largest_attribute(actor)
         if not name:
             return _ADVICE
-        if kind := self._large_kind(attributes_of(actor)[name]):
+        value = attributes_of(actor)[name]
+        if kind := "value" if isinstance(value, bytes | bytearray) else self._large_kind(value):
             advice = _LARGE_VALUE_ADVICE.format(kind=kind)
             if kind != "model":
                 advice += ", or split it into the items of a paxos_ray.DurableList"
@@ -78,9 +79,7 @@ class StateLimit:
         return f"{_ADVICE}; the largest attribute is `self.{name}`"
 
     def _large_kind(self, value: Any, depth: int = 3) -> str:
-        """Return "model", "array" or "value" if that is what makes a value large, or else ""."""
-        if isinstance(value, bytes | bytearray | str):
-            return "value"
+        """Return "model" or "array" if that is what makes a value large, or else ""."""
         if isinstance(value, dict) and hasattr(value, "_metadata"):  # from torch's `state_dict`
             return "model"
         # A user's own class with `predict` may also contain data that grows.
