@@ -147,7 +147,7 @@ def prepare(name: str, words: list[str]) -> None:
         paxos_ray.launch("shop", progress=False)
     if name == "call":
         paxos_ray.attach("shop").deploy("inventory", Inventory, "rope", each=5)
-        paxos_ray.attach("shop").rate_limiter("llm", 90_000, period_s=60)
+        paxos_ray.attach("shop").rate_limiter("llm").resize(90_000, 60)
     if name == "actors items":
         paxos_ray.attach("shop").actors("diaries", Diary, hosts=1, progress=False)["ann"].open()
     if name.startswith("runs") or "--create" in words:

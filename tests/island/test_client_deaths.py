@@ -127,7 +127,8 @@ def test_what_a_dead_client_held_goes_to_waiting_clients(
     assert island.map(f"map {name}").get("here") is None
     assert island.barrier(f"barrier {name}").waiting() == []
     for what, each in by.items():  # they were notified, and did not poll
-        assert len(each.writes) <= 2 and len(each.reads) <= 2, what
+        max_writes = 3 if what == "queue" else 2  # a new client's first `take` learns the level
+        assert len(each.writes) <= max_writes and len(each.reads) <= 2, what
     keys.close()
     leaders.close()
 

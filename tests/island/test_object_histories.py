@@ -31,6 +31,7 @@ from paxos_ray import (
     TimedOut,
     launch,
 )
+from paxos_ray.handles import acquisition
 from paxos_ray.machines.errors import MachineError
 from paxos_ray.simulation import HistoryRecorder
 from paxos_ray.simulation.workloads.object_schedule import STATE_QUERIES
@@ -181,7 +182,10 @@ class Worker:
 
 
 @pytest.mark.parametrize("kind", sorted(HANDLES))
-def test_histories_are_linearizable_while_leaders_are_killed(island: Island, kind: str) -> None:
+def test_histories_are_linearizable_while_leaders_are_killed(
+    island: Island, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(acquisition, "CLAIM_MS", 3_600_000)  # see `as_modeled`
     name = f"{kind}-{uuid.uuid4().hex[:8]}"
     log, recorder = Log(island), HistoryRecorder()
     witnesses = [Witness(f"{kind} {n}", island, recorder) for n in range(CLIENTS)]

@@ -33,6 +33,14 @@ class Ending(NamedTuple):
     arguments: tuple[Any, ...]
 
 
+def as_modeled(call: Call) -> Call:
+    """Return the queue call that this one equals as long as no offer lapses, which models omit."""
+    name, method, arguments = call
+    if method == "await_offer":
+        return name, "claim", arguments[1:]
+    return (name, "confirm", arguments) if method == "confirm_offer" else call
+
+
 class Replay(ReferenceReplay):
     """A replay that also records `endings` and operations' log locations (`operation_ids`)."""
 
@@ -41,6 +49,9 @@ class Replay(ReferenceReplay):
         self._contexts: list[CallContext] = []
         super().__init__(entries)
         self.operation_ids = dict(zip(self.applied, self._contexts, strict=True))
+
+    def _without_kind(self, call: Call) -> Call:
+        return as_modeled(super()._without_kind(call))
 
     def _perform(self, call: Call, context: CallContext) -> Any:
         self._contexts.append(context)

@@ -36,7 +36,7 @@ from paxos_ray.simulation.workloads.clients import PendingWrite
 from paxos_ray.simulation.workloads.models import MODELS, Refusal
 from paxos_ray.simulation.workloads.random_calls import untimed
 from paxos_ray.transport.link import RayLink
-from tests.support.object_histories import Replay, applied_calls, history
+from tests.support.object_histories import Replay, applied_calls, as_modeled, history
 from tests.support.object_invariants import broken
 
 T = TypeVar("T")
@@ -127,7 +127,7 @@ def _meant(operation: Call) -> Call:
     """Return the call with the object-kind prefix stripped from its method name."""
     name, method, arguments = operation
     kind = kind_in_name(method)
-    return (name, method[len(kind) + 1 :], arguments) if kind else operation
+    return as_modeled((name, method[len(kind) + 1 :], arguments)) if kind else operation
 
 
 class Log:

@@ -219,3 +219,5 @@ def test_a_failure_that_keeps_a_lock_causes_a_warning(island, caplog, method):
         island.advance(0)
     (warning,) = until(lambda: caplog.messages)
     assert "failed without releasing a Lock" in warning
+    island.shutdown()  # the next test must not see the warnings for the two locks that are left
+    until(lambda: sum("has lost lock" in message for message in caplog.messages) == 2)
