@@ -80,17 +80,6 @@ RATES: Final = ArgumentKind(
     ),
     depth=2,
 )
-RECEIPT: Final = ArgumentKind(
-    "a grant's receipt",
-    lambda value: (
-        type(value) is tuple
-        and [*map(type, value)] == [int, str, tuple, tuple, int]
-        and all(type(each) is tuple and [*map(type, each)] == [str, int] for each in value[2])
-        and [*map(type, value[3])] == [int, int]
-        and min(value[0], *value[3], value[4], *(amount for _, amount in value[2])) >= 0
-    ),
-    depth=3,
-)
 
 
 class EarlierForms(Standard):

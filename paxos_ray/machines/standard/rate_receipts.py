@@ -10,6 +10,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.standard.base import natural, session_of
+from paxos_ray.machines.values.argument_kinds import ArgumentKind
 
 _TICKETS_PER_ROW: Final = 1_024
 _MAX_SETTLED_ROWS: Final = 1_024
@@ -29,6 +30,22 @@ class Receipt(NamedTuple):
     amounts: tuple[tuple[str, int], ...]
     position: tuple[int, int]
     claimed_ms: int
+
+
+def _is_receipt(value: Any) -> bool:
+    if not _has_types(value, int, str, tuple, tuple, int):
+        return False
+    ticket, _, amounts, position, claimed_ms = value
+    if not (_has_types(position, int, int) and all(_has_types(pair, str, int) for pair in amounts)):
+        return False
+    return all(number >= 0 for number in (ticket, claimed_ms, *position, *dict(amounts).values()))
+
+
+def _has_types(value: Any, *types: type) -> bool:
+    return type(value) is tuple and tuple(map(type, value)) == types
+
+
+RECEIPT: Final = ArgumentKind("a grant's receipt", _is_receipt, depth=3)
 
 
 class Settlement(Enum):
