@@ -184,7 +184,8 @@ class Actors(Messages, Generic[T]):
             ```python
             class Tally:
                 def __init__(self, stride):
-                    self.stride, self.total = stride, 0
+                    self.stride = stride
+                    self.total = 0
 
                 def add(self):
                     self.total += self.stride
@@ -224,7 +225,22 @@ class Actors(Messages, Generic[T]):
     async def create_async(
         self, key: ActorKey, /, *args: Any, get_if_exists: bool = False, **kwargs: Any
     ) -> ActorHandle[T]:
-        """Async version of `create`. Limit the wait with `asyncio.timeout`."""
+        """Create an actor with its own constructor arguments, and return its handle.
+
+        This is the async version of `create`. Limit the wait with `asyncio.timeout`. For an
+        idempotency key, await `create.options(idempotency_key=…).remote(key, …)` instead.
+
+        Args:
+            key: The actor's key.
+            *args: Positional arguments for the constructor.
+            get_if_exists: Whether to return the handle if the actor exists. Defaults to False.
+            **kwargs: Keyword arguments for the constructor.
+
+        Raises:
+            ActorExists: The actor exists, and `get_if_exists` is False.
+            InvalidArguments: The constructor does not accept the arguments.
+            UpgradeNeeded: The island is below feature level 22, or a host runs an earlier release.
+        """
         return await (await self.create.submit(key, *args, get_if_exists=get_if_exists, **kwargs))
 
     def methods(self) -> dict[str, Literal["method", "query", "workflow"]]:

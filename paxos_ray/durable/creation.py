@@ -130,7 +130,7 @@ class _CreationResponse(Response[ActorHandle[Any]]):
         super().set_result(self._handle)
 
     def set_error(self, error: Exception) -> None:
-        # Hosts are upgraded after the level has risen. The text is that of 0.16 and 0.17.
+        # Hosts are upgraded after the level has risen. 0.16 and 0.17 send this message.
         refusals = (f"has no public method {name!r}" for name in (CREATE, GET_OR_CREATE))
         if isinstance(error, UnknownMethod) and any(each in str(error) for each in refusals):
             error = UpgradeNeeded(

@@ -154,6 +154,8 @@ class RateLimiter(GrantingHandle):
             InvalidArguments: An argument is invalid, `amount` exceeds the rate, or the limiter has
                 no rate because it was never configured or was retired.
             IslandFull: The island is full, the key is new, and the limiter has over 1,000 others.
+            UpgradeNeeded: `amount` is 0 or a dict, or `key` is not a string, and the island is
+                below feature level 22.
         """
         return wait(self._acquire(amount, key), timeout_s)
 
