@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 import warnings
 from collections.abc import Callable
 from functools import cache
@@ -57,6 +58,8 @@ def when_actor_ends(callback: Callable[[], object]) -> bool:
     Repeated calls have no effect. Returns whether this process runs an actor.
 
     This uses the actor's `__ray_shutdown__` method, which Ray invokes while Ray calls still work.
+    The callback gets a new thread. Outside a task, the main threads of all workers give their calls
+    the same task IDs, and Ray aborts an actor that runs two tasks with the same ID at once.
     """
     actor = current_actor()
     if actor is None:
@@ -70,7 +73,9 @@ def when_actor_ends(callback: Callable[[], object]) -> bool:
                 if own is not None:
                     own(self)
             finally:
-                callback()
+                thread = threading.Thread(target=callback, name="paxos_ray actor exit")
+                thread.start()
+                thread.join()
 
         setattr(shutdown, _MARK, True)
         setattr(cls, _SHUTDOWN, shutdown)

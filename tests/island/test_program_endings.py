@@ -13,6 +13,7 @@ import pytest
 import ray
 
 from paxos_ray import Island, Lock, attach, launch
+from paxos_ray.transport.peer import PendingCall
 from tests.support.forked_program import run_program
 from tests.support.soon import until
 
@@ -228,6 +229,34 @@ def test_a_lock_held_by_an_actor_is_released_when_it_exits(island: Island) -> No
     ray.get(actor.hold.remote(island.name, lock.name), timeout=SOON_S)
     del actor  # Ray ends it, as nothing refers to it any more
     assert lock.acquire(timeout_s=SOON_S) > 1
+
+
+@pytest.mark.usefixtures("cluster")
+def test_exiting_actors_end_their_sessions_with_distinct_task_ids(
+    island: Island, tmp_path: Path
+) -> None:
+    """Ray would abort the coordinator if it ran two tasks with the same ID at once."""
+
+    class Actor:
+        def hold(self, name: str, lock: str) -> None:
+            attach(name).lock(lock).acquire(timeout_s=SOON_S)
+            construct = PendingCall.__init__
+
+            def record(call, reference, peer, method) -> None:
+                if method == "write":
+                    (tmp_path / lock).write_text(reference.task_id().hex())
+                construct(call, reference, peer, method)
+
+            PendingCall.__init__ = record
+
+    locks = [island.lock(uuid.uuid4().hex) for _ in range(2)]
+    for lock in locks:
+        actor = ray.remote(num_cpus=0)(Actor).remote()
+        ray.get(actor.hold.remote(island.name, lock.name), timeout=SOON_S)
+        del actor
+        lock.acquire(timeout_s=SOON_S)
+    until(lambda: all((tmp_path / lock.name).exists() for lock in locks))
+    assert len({(tmp_path / lock.name).read_text() for lock in locks}) == len(locks)
 
 
 FORK = """
