@@ -18,7 +18,7 @@ from typing import NamedTuple
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.file import SUFFIX, citizen_id_of, delete_files
 from paxos_ray.storage.inventory import RESTORE_MARK, describe_file
-from paxos_ray.storage.large_values import folders_in
+from paxos_ray.storage.large_values import CITIZEN_GLOB, folders_in
 from paxos_ray.storage.locations import make_directory, write_bytes
 from paxos_ray.storage.owner import owner_problem
 from paxos_ray.system_files import sync_to_disk
@@ -45,7 +45,7 @@ _IGNORE_RULES = b"""\
 # Written by paxos_ray, to keep an island's files out of Git and out of Ray's uploads.
 /*.citizen
 /*.citizen-*
-/*-%s.values
+/%s.values
 /.founding
 /.gitignore
 /.lock
@@ -53,7 +53,7 @@ _IGNORE_RULES = b"""\
 /.owner.*
 /.restored
 /.stored
-""" % (b"[0-9a-f]" * 12)
+""" % CITIZEN_GLOB.encode()
 """The directory may also contain the user's files, so these match only the island's."""
 
 _LOCK_TIMEOUT_S = 2.0  # an earlier island's citizens may still be exiting
@@ -201,7 +201,7 @@ def sweep(directory: str, citizens: Citizens, values: bool) -> None:
     With `values`, also delete their large-value directories.
     """
     mark_restore(directory, unfinished=False)
-    entries = (*Path(directory).glob(f"*{SUFFIX}*"), *folders_in(Path(directory)))
+    entries = (*Path(directory).glob(f"{CITIZEN_GLOB}{SUFFIX}*"), *folders_in(Path(directory)))
     for path in {entry.with_name(entry.name.partition(".")[0] + SUFFIX) for entry in entries}:
         if citizen_id_of(str(path)) not in citizens.present:
             if not path.exists() or _has_left(path, citizens):

@@ -33,6 +33,9 @@ DRAFT = ".part"
 
 SPARE = ".spare"
 
+CITIZEN_GLOB = "*-" + "[0-9a-f]" * 12
+"""Matches a citizen's ID and cookie. An island's directory may also contain the user's files."""
+
 _LOCK_WAIT_S = 2.0  # a process that holds the lock for longer may be suspended
 _LOCK_POLL_S = 0.002
 
@@ -44,9 +47,8 @@ def folder_of(citizen: Path) -> Path:
 
 def folders_in(directory: Path) -> list[Path]:
     """List the citizens' value directories in an island's directory, skipping backups."""
-    return [
-        folder for folder in sorted(directory.glob(f"*{FOLDER}")) if not _belongs_to_backup(folder)
-    ]
+    folders = sorted(directory.glob(CITIZEN_GLOB + FOLDER))
+    return [folder for folder in folders if not _belongs_to_backup(folder)]
 
 
 def _belongs_to_backup(folder: Path) -> bool:

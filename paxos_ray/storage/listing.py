@@ -20,12 +20,13 @@ from paxos_ray.storage.inventory import (
     citizen_paths,
     inspect_directory,
 )
-from paxos_ray.storage.large_values import files_in, folder_of, folders_in, is_intact
+from paxos_ray.storage.large_values import CITIZEN_GLOB, files_in, folder_of, folders_in, is_intact
 from paxos_ray.storage.owner import OWNER, without_owner
 from paxos_ray.storage.pairing import check_rows
 from paxos_ray.wire.errors import StorageError
 
 _MARKS = FOUNDING, RESTORED, STORED
+_ISLAND_FILES = f"*{SUFFIX}", f"*{SUFFIX}-*", f"{CITIZEN_GLOB}{SUFFIX}.*", *_MARKS
 
 
 def browse(storage: str, only: str | None, running: Collection[str]) -> dict[str, NodeDirectory]:
@@ -117,7 +118,7 @@ def delete(directory: str) -> None:
     path = Path(directory)
     try:
         with without_owner(path):
-            for file in (*path.glob(f"*{SUFFIX}*"), *(path / mark for mark in _MARKS)):
+            for file in [file for pattern in _ISLAND_FILES for file in path.glob(pattern)]:
                 file.unlink(missing_ok=True)  # another node may share the disk
             delete_lock(directory)
             for folder in folders_in(path):

@@ -25,7 +25,7 @@ def packed(seed: int, pieces: int = 5) -> PackedValue:
 
 def citizen(folder: Path, name: str = "a") -> LargeValues:
     """A citizen of a stored island."""
-    return LargeValues(ValueFiles(folder_of(folder / f"{name}-1.citizen"), sync=True))
+    return LargeValues(ValueFiles(folder_of(folder / f"{name}-0123456789ab.citizen"), sync=True))
 
 
 def give(values: LargeValues, value: PackedValue) -> None:
@@ -119,7 +119,7 @@ def test_a_value_stays_for_a_while_after_its_last_key(
 
 
 def file(folder: Path, name: str, value: PackedValue) -> Path:
-    return folder / f"{name}-1.values" / value.content.id
+    return folder / f"{name}-0123456789ab.values" / value.content.id
 
 
 DAMAGES = {"flipped": flip, "cut": lambda path: os.truncate(path, 2_000), "gone": Path.unlink}
@@ -173,7 +173,7 @@ def test_a_recovered_island_gets_the_intact_copy_of_the_one_before(
         flip(file(tmp_path, name, value))
     citizen(tmp_path, "d")
     for name in "abc":
-        delete_values(tmp_path / f"{name}-1.citizen")
+        delete_values(tmp_path / f"{name}-0123456789ab.citizen")
     assert read(citizen(tmp_path, "d"), value.content) == list(value.pieces())
     assert list(tmp_path.glob("*/*")) == [file(tmp_path, "d", value)]
 

@@ -43,6 +43,10 @@ PIECES = b"first", b"other", b"end"
 VALUE = Content(digest_of(PIECES), 13, piece_bytes=5)
 
 
+def values_of(folder, id):
+    return folder / f"{id}-0123456789ab.values"
+
+
 def with_value(folder, sync=False):
     values = ValueFiles(folder, sync)
     for number in (2, 0, 1):
@@ -56,33 +60,33 @@ def with_value(folder, sync=False):
 def test_a_value_is_synced_before_and_after_it_gets_its_name(tmp_path, monkeypatch, sync):
     synced = []
     monkeypatch.setattr(large_values, "sync_to_disk", lambda path: synced.append(path.suffix))
-    values = with_value(tmp_path / "a.values", sync)
+    values = with_value(values_of(tmp_path, "a"), sync)
     assert tuple(values.read(VALUE, number) for number in range(3)) == PIECES
-    assert (tmp_path / "a.values" / VALUE.id).stat().st_mode & 0o777 == 0o600
-    assert ValueFiles(tmp_path / "b.values", sync).use_spare(VALUE.id)
+    assert (values_of(tmp_path, "a") / VALUE.id).stat().st_mode & 0o777 == 0o600
+    assert ValueFiles(values_of(tmp_path, "b"), sync).use_spare(VALUE.id)
     assert synced == [".part", ".values", ".values", ".values"] * sync
     assert not open_files(tmp_path)
 
 
 def test_a_spare_becomes_a_copy_of_its_own(tmp_path):
-    with_value(tmp_path / "a.values")
-    with_value(tmp_path / "b.values").make_private(VALUE)
-    values = ValueFiles(tmp_path / "c.values", False)
+    with_value(values_of(tmp_path, "a"))
+    with_value(values_of(tmp_path, "b")).make_private(VALUE)
+    values = ValueFiles(values_of(tmp_path, "c"), False)
     assert values.ids() == [VALUE.id] and values.use_spare(VALUE.id)
     values.make_private(VALUE)
     assert [path.stat().st_nlink for path in tmp_path.glob("*/*")] == [1, 1, 1]
     version = values.version(VALUE.id)
-    spares = ValueFiles(tmp_path / "d.values", False)
+    spares = ValueFiles(values_of(tmp_path, "d"), False)
     values.make_private(VALUE)
     assert values.version(VALUE.id) == version and not values.use_spare(VALUE.id)
     spares.write(VALUE, 0, PIECES[0])
     spares.delete(VALUE.id)
-    assert not os.listdir(tmp_path / "d.values")
-    assert [is_intact(VALUE.id, tmp_path / f"{id}.values" / VALUE.id) for id in "cd"] == [1, 0]
+    assert not os.listdir(values_of(tmp_path, "d"))
+    assert [is_intact(VALUE.id, values_of(tmp_path, id) / VALUE.id) for id in "cd"] == [1, 0]
 
 
 def test_a_piece_needs_space_for_the_rest_of_its_value(tmp_path, monkeypatch):
-    values = ValueFiles(tmp_path / "a.values", False)
+    values = ValueFiles(values_of(tmp_path, "a"), False)
     rooms = iter((12, 13, 7, 8))
     monkeypatch.setattr(large_values, "usable_bytes", lambda _: next(rooms))
     for number in (0, 1):
@@ -91,7 +95,7 @@ def test_a_piece_needs_space_for_the_rest_of_its_value(tmp_path, monkeypatch):
         values.write(VALUE, number, PIECES[number])
     assert values.ids() == []
     with pytest.raises(StorageError, match="cannot be written: No such file"):
-        ValueFiles(tmp_path / "a.values", False).complete(VALUE)
+        ValueFiles(values_of(tmp_path, "a"), False).complete(VALUE)
 
 
 def test_a_writer_of_values_waits_for_another(tmp_path, monkeypatch):
@@ -104,7 +108,7 @@ def test_a_writer_of_values_waits_for_another(tmp_path, monkeypatch):
     fcntl.flock(other, fcntl.LOCK_EX)
     monkeypatch.setattr(large_values, "time", SimpleNamespace(sleep=release))
     monkeypatch.setattr(large_values, "_LOCK_WAIT_S", 600)
-    with_value(tmp_path / "a.values")
+    with_value(values_of(tmp_path, "a"))
     assert waits == [[]]
 
 

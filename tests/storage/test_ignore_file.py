@@ -10,7 +10,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray.storage import listing
-from paxos_ray.storage.directory import write_ignore_file
+from paxos_ray.storage.directory import Citizens, sweep, write_ignore_file
 
 OWN_FILES = {"notes.txt", "a-daily.backup", "a-daily.backup.values/1", "code/a.citizen", "uv.lock"}
 
@@ -79,3 +79,18 @@ def test_a_full_disk_leaves_no_empty_file_that_would_pass_for_the_users(tmp_path
     monkeypatch.setattr("paxos_ray.storage.directory.sync_to_disk", fail)
     write_ignore_file(tmp_path, sync=True)
     assert not list(tmp_path.iterdir())
+
+
+def test_neither_a_sweep_nor_an_erasure_deletes_the_users_files(tmp_path):
+    directory = tmp_path / "project" / "shop"
+    own = {"prod.values/chart.yaml", "eu.citizens.csv", "eu.values/1", "helm-2.values"}
+    for name in own:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).touch()
+    store(directory.parent)
+    sweep(str(directory), Citizens("other", 1, (), ()), values=True)
+    assert all((directory / name).exists() for name in own)
+    listing.delete(str(directory))
+    files = [path for path in directory.rglob("*") if path.is_file()]
+    assert {str(path.relative_to(directory)) for path in files} == own
+    assert listing.browse(str(directory.parent), None, ()) == {}

@@ -25,7 +25,7 @@ def store(
     """Write the file for citizen `id`, one of `voters`, and return its path."""
     half = len(voters) // 2 + 1
     citizens = {
-        each: Citizen(id=each, cookie=each * 16, properties={"address": f"node of {each}"})
+        each: Citizen(id=each, cookie=_cookie_of(each), properties={"address": f"node of {each}"})
         for each in voters
     }
     government = Government(
@@ -39,11 +39,15 @@ def store(
     log = [Entry(GOVERNED, NOTHING, 0, government)]
     for number in range(1, entries + 1):
         log.append(Entry(Position(3, number), log[-1].position, number, b"body"))
-    path = storage / safe_name(island) / file_name(id, id * 16)
-    file = CitizenFile(path, FileOwner(id, republic, id * 16, island, b"", b""))
+    path = storage / safe_name(island) / file_name(id, _cookie_of(id))
+    file = CitizenFile(path, FileOwner(id, republic, _cookie_of(id), island, b"", b""))
     file.write([DiskChange(1, None, log, log[-1].position, None, NO_BALLOT)])
     file.close()
     return path
+
+
+def _cookie_of(id: str) -> str:
+    return id.encode().hex() * 16
 
 
 def open_files(folder: Path) -> list[str]:
