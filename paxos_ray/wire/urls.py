@@ -16,8 +16,8 @@ _CREDENTIALS = (
     re.compile(r"(:/{1,2}[^/:\[]*:)(?!\d+[/?])(.+)(?=@)", re.DOTALL),
     re.compile(r"(https?:/{1,2})([^/:@]+)(?=@[^/:]*(?::\d+)?(?:/|$))"),  # a token as the username
     re.compile(r"([?&][^=&/]+=)([^&]+)"),  # such as the signature of a presigned URL
-    re.compile(r"(paxos-ray:/{1,2})(.+)(?=@)"),  # a gateway's secret, before or after its hosts
-    re.compile(r"(paxos-ray:/{1,2}[^/?#&]+[/?#&])(.+)"),
+    re.compile(r"(?i)(paxos-ray:/{1,2})(.+)(?=@)"),  # a gateway's secret, around its hosts
+    re.compile(r"(?i)(paxos-ray:/{1,2}[^/?#&]+[/?#&])(.+)"),
 )
 
 _URL = re.compile(r"\w\w:/")  # `Path` collapses the two slashes in `s3://bucket`

@@ -208,8 +208,9 @@ def test_invalid_urls(address, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("rest", ["a/hidden", "a:1#hidden", "a&hidden", "hidden@a", "a?hidden"])
-def test_a_url_in_the_wrong_place_is_not_quoted_with_its_secret(rest):
-    url = f"paxos-ray://{rest}"
+@pytest.mark.parametrize("scheme", ["paxos-ray", "PAXOS-RAY"])
+def test_a_url_in_the_wrong_place_is_not_quoted_with_its_secret(scheme, rest):
+    url = f"{scheme}://{rest}"
     for options in ({"storage": url}, {"address": url.encode()}):
         with pytest.raises(paxos_ray.InvalidArgument) as raised:
             paxos_ray.attach("shop", **options)
