@@ -10,8 +10,9 @@ import os
 import re
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -25,17 +26,22 @@ from paxos_ray.fork_safety import module_lock
 from paxos_ray.lines.tls import uses_tls
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import Deadline
 from paxos_ray.transport.ray_calls import as_remote
 from paxos_ray.wire.errors import IslandError, TimedOut, error_line
 from paxos_ray.wire.urls import redact_text, redact_url
 
+log = logging.getLogger("paxos_ray")
+
 T = TypeVar("T")
 
 _CONNECT_TIMEOUT_S = 3.0
+_MAX_SILENCE_S = 60.0  # on one connection
+_RETRY_DELAY_S = 0.25
 _VERSION_MISMATCH = "Version mismatch"
 """The start of Ray's error when the Ray or Python version differs from the cluster's."""
 
-_HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"  # and empty settings
 _HTTP2_SETTINGS = b"\x04"  # the type of a gRPC server's first frame, in its fourth byte
 
 _connecting = module_lock(globals(), "_connecting", threading.Lock)
@@ -90,11 +96,16 @@ def connected(address: str | None = None) -> AbstractContextManager[Cluster]:
     return _session(partial(_connect, address or os.environ.get("RAY_ADDRESS") or "auto"))
 
 
-def stay_connected(address: str) -> None:
-    """Connect to the cluster at `address` unless Ray is already connected. Raises `NoCluster`."""
+def stay_connected(address: str, timeout_s: float | None = None) -> None:
+    """Connect to the cluster at `address` unless Ray is already connected. Raises `NoCluster`.
+
+    `timeout_s` limits the wait for the server's first response.
+    """
+    # Outside the lock, so that each thread waits only for its own timeout.
+    port_open = ray.is_initialized() or _check_address(address, timeout_s)
     with _connecting:
         if not ray.is_initialized():
-            _connect(address)
+            _init_ray(address, port_open)
 
 
 def embedded() -> AbstractContextManager[Cluster]:
@@ -109,6 +120,11 @@ def embedded() -> AbstractContextManager[Cluster]:
 
 
 def _connect(address: str) -> None:
+    _init_ray(address, _check_address(address, None))
+
+
+def _check_address(address: str, timeout_s: float | None) -> bool:
+    """Raise `NoCluster` if the address is malformed, and otherwise call `_check_port`."""
     if "@" in address and "://" not in address.removeprefix("ray://"):
         raise NoCluster(
             "the address of a Ray cluster has no user or password: give only what follows the @. "
@@ -118,7 +134,10 @@ def _connect(address: str) -> None:
         raise NoCluster(
             "a Ray cluster's address ends with its port. A gateway's starts with paxos-ray://"
         )
-    port_open = _check_port(address)
+    return _check_port(address, timeout_s)
+
+
+def _init_ray(address: str, port_open: bool) -> None:
     namespace = os.environ.get("RAY_NAMESPACE") or None  # within Ray, only Ray Client reads it
     try:
         ray.init(address, namespace=namespace, logging_level=logging.ERROR, log_to_driver=False)
@@ -201,34 +220,53 @@ def _current_cluster() -> Cluster:
     return Cluster(ray.get_runtime_context().gcs_address, resources.get("CPU", 0.0))
 
 
-def _check_port(address: str) -> bool:
+def _check_port(address: str, timeout_s: float | None) -> bool:
     """Return True if something is listening at `address`, or False if it has no port.
 
     Raises `NoCluster` if nothing or another kind of server is listening, because Ray would keep
-    retrying for over a minute.
+    retrying for minutes. A silent server may be a busy head, so without `timeout_s` it only causes
+    a warning.
     """
     from paxos_ray.lines.gateway_protocol import MARK
 
     machine, _, port = address.removeprefix("ray://").rpartition(":")
     if not machine or not port.isdecimal():
         return False
+    deadline = Deadline(max(timeout_s or 0, _CONNECT_TIMEOUT_S))
     try:
-        connection = socket.create_connection((machine, int(port)), timeout=_CONNECT_TIMEOUT_S)
+        response = _first_bytes(machine.strip("[]"), int(port), len(MARK), deadline)
     except (OSError, OverflowError) as error:
         raise _no_cluster(address, error, False) from None
-    response = b""  # a server that stays silent may be a busy head
-    with connection, suppress(OSError):
-        connection.sendall(_HTTP2_PREFACE)
-        response = connection.recv(len(MARK))
     advice = f"use the address paxos-ray://{machine}:{port}"
     if response == MARK:
         raise NoCluster(f"the server at {address} is a gateway, not a Ray cluster: {advice}")
-    if response[3:4] not in (b"", _HTTP2_SETTINGS) and not uses_tls():
-        raise NoCluster(
-            f"no Ray cluster at {address}: another kind of server responds there. Check the port "
-            f"and RAY_USE_TLS. If it leads to a gateway, {advice}"
-        )
+    advice = f"Check the port and RAY_USE_TLS. If it leads to a gateway, {advice}"
+    if response is None:
+        if timeout_s is not None:
+            raise NoCluster(f"the server at {address} did not respond in time. {advice}")
+        log.warning("the server at %s is not responding, so Ray will retry. %s", address, advice)
+    elif response[3:4] not in (b"", _HTTP2_SETTINGS) and not uses_tls():
+        raise NoCluster(f"no Ray cluster at {address}: another kind of server is there. {advice}")
     return True
+
+
+def _first_bytes(machine: str, port: int, size: int, deadline: Deadline) -> bytes | None:
+    """Greet a server as gRPC does. Return the start of its response, or None at the deadline."""
+    while not deadline.expired:
+        with socket.create_connection((machine, port), _CONNECT_TIMEOUT_S) as connection:
+            connection.settimeout(deadline.left_s(_RETRY_DELAY_S, _MAX_SILENCE_S))
+            response = b""
+            try:
+                connection.sendall(_HTTP2_PREFACE)
+                response = connection.recv(size)
+            except TimeoutError:
+                continue
+            except OSError:
+                pass
+        if response or uses_tls():  # with TLS, a head hangs up on plaintext
+            return response
+        time.sleep(deadline.left_s(at_most=_RETRY_DELAY_S))  # a proxy's head may be starting
+    return None
 
 
 def _no_cluster(address: str, error: Exception, port_open: bool) -> NoCluster:

@@ -10,6 +10,7 @@ from paxos_ray.island.island import Island, attach_on_ray, embedded_islands
 from paxos_ray.local.stand_ins import stand_in_for
 from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
+from paxos_ray.retry import Deadline
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.addresses import checked_address, is_folder, is_gateway
 from paxos_ray.wire.errors import RayNotInitialised, UnknownIsland
@@ -44,7 +45,8 @@ def attach(
             before the calls that wait for them raise `NoQuorum`, a subclass of `TimedOut`. As with
             any timeout, the calls may still take effect. By default, each call waits until its own
             timeout. A process has one connection per island, so the latest value applies to all its
-            handles. Ignored on Ray.
+            handles. On Ray, it limits only the wait for a first response from `address`, and values
+            below 3 count as 3.
 
     Raises:
         UnknownIsland: The Ray cluster has no island with this name.
@@ -100,19 +102,26 @@ def attach(
     test_island = stand_in_for(name) or stand_in_for(None)
     if test_island is not None and not is_ray_connected():
         return cast("Island", test_island)
+    ignores_address = address not in (None, "auto") and is_ray_connected()
     if address is not None:
+        deadline = Deadline(limit_s)  # importing Ray is slow
         from paxos_ray.island.ray_cluster import stay_connected
 
-        stay_connected(address)
+        stay_connected(address, deadline.timeout_s())
     try:
         return attach_on_ray(name, credentials)
-    except UnknownIsland:
+    except UnknownIsland as error:
         from paxos_ray.transport.ray_calls import islands
 
         # A test may use Ray for something else, or follow one that did.
-        if (namesake := stand_in_for(name)) is None or name in islands():
+        if (namesake := stand_in_for(name)) is not None and name not in islands():
+            return cast("Island", namesake)
+        if not ignores_address:
             raise
-        return cast("Island", namesake)
+        raise UnknownIsland(
+            f"{error}. This process was already connected to Ray, so it ignored `address`. A "
+            "gateway's address starts with paxos-ray://"
+        ) from None
     except RayNotInitialised as error:
         raise RayNotInitialised(
             f"{error}. If another process has embedded the island, pass its folder instead: "

@@ -2,11 +2,14 @@
 
 import socket
 import threading
+import time
 from contextlib import contextmanager, suppress
+from unittest.mock import Mock
 
 import pytest
 
 import paxos_ray
+from paxos_ray.island import ray_cluster
 from paxos_ray.lines import gateway_line
 from paxos_ray.lines.gateway_protocol import MARK, RECEPTION, Verdict
 from paxos_ray.remote_clients import gateway_client, gateway_proxy
@@ -24,17 +27,19 @@ def call(address, name="shop", secret=SECRET, **options):
 
 
 @contextmanager
-def server_that_sends(response):
+def server_that_sends(response, delay_s=0, ip="127.0.0.1"):
     """Yield the port of a server that sends this to its first connection."""
 
     def serve():
         with listener.accept()[0] as accepted, suppress(ConnectionError):
             accepted.recv(1 << 16)
+            time.sleep(delay_s)
             accepted.sendall(response)
             while accepted.recv(1 << 16):
                 pass
 
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+    family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+    with socket.create_server((ip, 0), family=family) as listener:
         threading.Thread(target=serve, daemon=True).start()
         yield listener.getsockname()[1]
 
@@ -81,6 +86,70 @@ def test_a_load_balancers_address_without_the_scheme(without_ray, response):
     with server_that_sends(response) as port, pytest.raises(paxos_ray.NoCluster) as raised:
         call(f"127.0.0.1:{port}")
     assert f"paxos-ray://127.0.0.1:{port}" in str(raised.value)
+
+
+def test_an_ipv6_address_without_the_scheme(without_ray):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    with server_that_sends(MARK, ip="::1") as port, pytest.raises(paxos_ray.NoCluster) as raised:
+        call(f"[::1]:{port}")
+    assert f"paxos-ray://[::1]:{port}" in str(raised.value)
+
+
+@pytest.fixture(params=["frozen", "closing"])
+def silent_address(request, monkeypatch):
+    """The address of a frozen gateway, or of a load balancer that hangs up on plaintext."""
+
+    def hang_up():
+        with suppress(OSError):
+            while True:
+                listener.accept()[0].close()
+
+    monkeypatch.setattr(ray_cluster, "_CONNECT_TIMEOUT_S", 0.2)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        if request.param == "closing":
+            threading.Thread(target=hang_up, daemon=True).start()
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+@pytest.mark.parametrize("scheme", ["", "ray://"])
+def test_a_silent_address_fails_after_the_timeout(without_ray, silent_address, scheme):
+    with (
+        ray_cluster._connecting,  # another thread is waiting in Ray
+        pytest.raises(paxos_ray.NoCluster, match=f"not respond.*paxos-ray://{silent_address}"),
+    ):
+        call(scheme + silent_address, timeout_s=0.3)
+
+
+class RayWasCalled(Exception):
+    pass
+
+
+@pytest.fixture
+def until_ray(without_ray, monkeypatch):
+    monkeypatch.setattr("ray.init", Mock(side_effect=RayWasCalled))
+
+
+def test_without_a_timeout_a_silent_address_gets_a_warning(until_ray, silent_address, caplog):
+    with pytest.raises(RayWasCalled):
+        call(silent_address)
+    assert f"paxos-ray://{silent_address}" in caplog.text
+
+
+def test_a_slow_head_has_the_whole_timeout(until_ray, monkeypatch):
+    monkeypatch.setattr(ray_cluster, "_CONNECT_TIMEOUT_S", 0.2)
+    with server_that_sends(b"\0\0\0\4\0\0\0\0\0", 0.5) as port, pytest.raises(RayWasCalled):
+        call(f"127.0.0.1:{port}", timeout_s=SOON_S)
+
+
+@pytest.mark.parametrize("silent_address", ["closing"], indirect=True)
+def test_a_head_with_tls_may_hang_up(until_ray, silent_address, monkeypatch):
+    monkeypatch.setenv("RAY_USE_TLS", "1")
+    monkeypatch.setattr(ray_cluster, "_CONNECT_TIMEOUT_S", SOON_S)
+    with pytest.raises(RayWasCalled):
+        call(silent_address, timeout_s=0)
 
 
 @pytest.mark.parametrize("rest", ["?ca=hidden", ",127.0.0.1:2", "#hidden", "/hidden"])

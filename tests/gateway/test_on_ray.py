@@ -48,6 +48,11 @@ def island(direct, gateway):
     return attach(gateway)
 
 
+def test_a_process_on_ray_learns_that_an_address_without_the_scheme_was_ignored(gateway):
+    with pytest.raises(paxos_ray.UnknownIsland, match=r"ignored `address`.*paxos-ray://"):
+        paxos_ray.attach("bank", address=f"127.0.0.1:{gateway.port}")
+
+
 def test_actors_and_runs(island):
     orders = island.actors("orders")
     assert orders["ann"].reserve(Item("rope")) == Item("ROPE")
