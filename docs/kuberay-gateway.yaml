@@ -63,7 +63,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
-          # Fails while the island is unreachable, but not while only the head is down.
+          # Fails while the island is unreachable or the certificate has expired, but not while only
+          # the head is down.
           readinessProbe:
             httpGet: { path: /readyz, port: gateway }
             periodSeconds: 5

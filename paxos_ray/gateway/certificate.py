@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import binascii
 import errno
 import logging
 import re
@@ -27,11 +28,12 @@ _NOTICE_FRACTION = 0.25  # cert-manager renews when a third of the lifetime is l
 _VALIDITY = re.compile(rb"\x30[\x1e\x20\x22]" + rb"(?:\x17\x0d|\x18\x0f)(\d{12,14}Z)" * 2)
 """A certificate's two dates in DER. `ssl` decodes only certificates that it has verified."""
 
+_PEM_BODY = re.compile(rb"CERTIFICATE-----([^-]+)-----END")
 
-class _Pair(NamedTuple):
-    """A loaded certificate and key, with the Unix times between which they are valid."""
 
-    context: ssl.SSLContext
+class _Period(NamedTuple):
+    """The Unix times between which a certificate is valid."""
+
     start: float
     end: float
 
@@ -40,8 +42,33 @@ class _Pair(NamedTuple):
         return self.start <= time.time() <= self.end
 
     @property
+    def ends_soon(self) -> bool:
+        notice_s = min(_MAX_NOTICE_S, _NOTICE_FRACTION * (self.end - self.start))
+        return self.end - time.time() < notice_s
+
+    @property
     def validity(self) -> str:
         return f"is valid from {_date(self.start)} to {_date(self.end)}"
+
+
+class _Pair(NamedTuple):
+    """A loaded certificate and key, with the periods of the certificate and of its issuers."""
+
+    context: ssl.SSLContext
+    period: _Period
+    issuers: list[_Period]
+
+    @property
+    def flaw(self) -> str | None:
+        """Why clients may reject the certificate now, if they may."""
+        if not self.period.is_valid:
+            return self.period.validity
+        invalid = (issuer for issuer in self.issuers if not issuer.is_valid)
+        return next((f"has an issuer that {issuer.validity}" for issuer in invalid), None)
+
+    @property
+    def rank(self) -> tuple[bool, bool]:
+        return self.period.is_valid, self.flaw is None
 
 
 class Certificate:
@@ -62,8 +89,11 @@ class Certificate:
 
     @property
     def is_valid(self) -> bool:
-        """Whether the certificate that new connections receive is valid now."""
-        return self._served.is_valid
+        """Whether the certificate that new connections receive is valid now.
+
+        Its issuers do not count, because clients may know another path to an authority.
+        """
+        return self._served.period.is_valid
 
     async def keep_current(self) -> None:
         """Call `check` periodically, in a thread because the files may be on a slow volume."""
@@ -81,7 +111,8 @@ class Certificate:
             )
             if problem is None:
                 self._served_versions = versions
-                log.warning("the gateway loaded %s, which %s", self._chain, self._served.validity)
+                validity = self._served.period.validity
+                log.warning("the gateway loaded %s, which %s", self._chain, validity)
             elif versions != self._reported_versions:
                 log.warning("the gateway keeps its current certificate, because %s", problem)
             self._reported_versions = versions
@@ -93,17 +124,21 @@ class Certificate:
             pair = self._load()
         except OSError as error:
             return f"{self._chain} and its key cannot be loaded: {error.strerror}"
-        if self.is_valid and not pair.is_valid:
-            return f"{self._chain} {pair.validity}"
+        if pair.rank < self._served.rank:
+            return f"{self._chain} {pair.flaw}"
         self._served = pair
         return None
 
     def _warn_of_expiry(self) -> None:
         pair, now = self._served, time.time()
-        if not pair.is_valid:
-            warning = f"{pair.validity}, so clients reject it and the gateway is not ready"
-        elif pair.end - now < min(_MAX_NOTICE_S, _NOTICE_FRACTION * (pair.end - pair.start)):
-            warning = f"expires on {_date(pair.end)}"
+        if not pair.period.is_valid:
+            warning = f"{pair.flaw}, so clients reject it and the gateway is not ready"
+        elif pair.period.ends_soon:
+            warning = f"expires on {_date(pair.period.end)}"
+        elif pair.flaw is not None:
+            warning = f"{pair.flaw}, so clients may reject it"
+        elif ends := [issuer.end for issuer in pair.issuers if issuer.ends_soon]:
+            warning = f"has an issuer that expires on {_date(min(ends))}"
         else:
             return
         last_warning, warned_at = self._last_warning
@@ -118,10 +153,24 @@ class Certificate:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.num_tickets = 0  # clients do not resume sessions
         context.load_cert_chain(self._chain, self._key, password=b"")  # never prompts
-        with suppress(ValueError):
-            if dates := _VALIDITY.search(_presented_by(context)):
-                return _Pair(context, *map(_unix_time, dates.groups()))
-        raise OSError(errno.EINVAL, "its dates are malformed")
+        if (period := _period_of(_presented_by(context))) is None:
+            raise OSError(errno.EINVAL, "its dates are malformed")
+        return _Pair(context, period, _issuers_in(self._chain))
+
+
+def _issuers_in(chain: Path) -> list[_Period]:
+    """Return the periods of the certificates after the first. A pipe cannot be read again."""
+    bodies = _PEM_BODY.findall(chain.read_bytes())[1:] if chain.is_file() else []
+    with suppress(binascii.Error):
+        return [period for body in bodies if (period := _period_of(binascii.a2b_base64(body)))]
+    return []
+
+
+def _period_of(der: bytes) -> _Period | None:
+    with suppress(ValueError):
+        if dates := _VALIDITY.search(der):
+            return _Period(*map(_unix_time, dates.groups()))
+    return None
 
 
 def _presented_by(context: ssl.SSLContext) -> bytes:

@@ -248,6 +248,38 @@ def test_a_gateway_warns_daily_before_expiry_and_is_not_ready_afterward(
         until(lambda: warnings_with(caplog, "clients reject it"))
 
 
+def with_issuer(issue, days):
+    """Create a certificate for 90 days, followed by an issuer that is valid for these days."""
+    issuer = issue(AUTHORITY, issue(AUTHORITY), days)
+    pair = issue(by=issuer, days=(-1, 90))
+    pair.certificate.write_text(pair.certificate.read_text() + issuer.certificate.read_text())
+    return pair
+
+
+def test_a_gateway_warns_of_an_issuer_that_expires_first(certificates, issue, caplog, monkeypatch):
+    certificate = certificates.Certificate(*with_issuer(issue, (-365, 40)))
+    for day, warnings in ((0, 0), (20, 1), (20.5, 1), (41, 2)):
+        set_clock(monkeypatch, certificates, day)
+        certificate.check()
+        assert len(warnings_with(caplog, "has an issuer")) == warnings
+    assert warnings_with(caplog, "clients may reject it")
+    assert certificate.is_valid, "clients may know another path, as with a cross-signed root"
+
+
+def test_a_chain_with_an_expired_issuer_is_served_only_as_a_last_resort(
+    certificates, issue, tmp_path, caplog, monkeypatch
+):
+    certificate = certificates.Certificate(*mount(tmp_path / "volume", issue(days=(-1, 9))))
+    context = certificate.context
+    mount(tmp_path / "volume", with_issuer(issue, (-9, -1)))
+    certificate.check()
+    assert certificate.context is context
+    assert warnings_with(caplog, "has an issuer")
+    set_clock(monkeypatch, certificates, 10)
+    certificate.check()
+    assert certificate.context is not context
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["intermediate", "plain"])
 def test_any_issuer_can_be_the_authority(served, gateways, issue, kind):
