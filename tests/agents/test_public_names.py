@@ -18,6 +18,9 @@ INHERITED = {
     *dir(WrapperModel),
 }
 
+MODULE_LOCKS = {"paxos_ray.fork_safety.module_lock", "_building", "_lock"}
+"""All module-level locks come from `module_lock`, which takes the names of their variables."""
+
 
 def is_private(path):
     first, *rest = parts = path.split(".")
@@ -51,7 +54,7 @@ def test_no_private_name_is_used():
     paths = list(Path(paxos_ray.agents.__file__).parent.glob("*.py"))
     names = {name for path in paths for name in foreign_names(path.read_text())}
     assert {"paxos_ray.step", "pydantic_ai.Agent"} <= names
-    assert list(filter(is_private, names)) == []
+    assert set(filter(is_private, names)) == MODULE_LOCKS
 
 
 @pytest.mark.parametrize(
