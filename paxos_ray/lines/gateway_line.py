@@ -36,6 +36,7 @@ CONNECT_TIMEOUT_S = 3.0
 MAX_MISSED_HEARTBEATS = 6
 """Heartbeats are counted instead of timed, so that a pause of this process counts only once."""
 
+_DATE_ERRORS = 9, 10  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED
 _HOSTNAME_MISMATCH = 62  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH
 _PROXY_ADVICE = (
     "If a proxy or load balancer is in front of the gateway, turn off its PROXY protocol"
@@ -168,10 +169,15 @@ async def connect_to_gateway(
                 line.close()
                 raise
     except ssl.SSLCertVerificationError as error:
+        advice = (
+            "Check this machine's clock, and the dates of the certificate and its issuers"
+            if error.verify_code in _DATE_ERRORS
+            else "Use a host name that it lists, and add ?ca=FILE to the URL if a private "
+            "authority issued it"
+        )
         raise NotAdmitted(
             f"the certificate of the gateway at {endpoint} is not trusted: "
-            f"{error.verify_message.rstrip('.')}. Use a host name that it lists, and add ?ca=FILE "
-            "to the URL if a private authority issued it"
+            f"{error.verify_message.rstrip('.')}. {advice}"
         ) from None
     except ssl.SSLError as error:
         if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError):

@@ -151,9 +151,11 @@ def test_the_command_is_ready_once_an_expired_certificate_is_replaced(
     served, gateways, issue, tmp_path
 ):
     volume = tmp_path / "volume"
-    port = start(gateways, served, mount(volume, issue(days=(-90, -1))))
+    port = start(gateways, served, mount(volume, expired := issue(days=(-90, -1))))
     assert (probe(port, "livez"), probe(port, "readyz")) == (200, 503)
     until(lambda: "clients reject it" in gateways.output)
+    with pytest.raises(paxos_ray.NotAdmitted, match=r"has expired\. Check this machine's clock"):
+        call_once(port, expired.certificate)
     mount(volume, renewed := issue())
     until(lambda: probe(port, "readyz") == 200)
     assert call_once(port, renewed.certificate) > 0
