@@ -39,7 +39,7 @@ spec:
               - { name: gcs-server, containerPort: 6379 }
               - { name: dashboard, containerPort: 8265 }
               - { name: client, containerPort: 10001 }
-            envFrom:
+            envFrom: &settings
               - secretRef: { name: shop-settings, optional: true }
             env:
               - &reconnect
@@ -86,6 +86,7 @@ spec:
               - name: ray-worker
                 image: *image
                 volumeMounts: [{ name: islands, mountPath: /islands }]
+                envFrom: *settings # so that hosts start after a relaunch, without a new deployment
                 env: &env
                   - *reconnect
                   - *zone

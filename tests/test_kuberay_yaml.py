@@ -304,7 +304,8 @@ def test_the_two_clusters_differ_only_in_their_workers() -> None:
     workers = [cluster["spec"].pop("workerGroupSpecs")[0] for cluster in (in_memory, stored)]
     assert in_memory == stored
     first, second = (group["template"]["spec"]["containers"][0] for group in workers)
-    assert first == {key: value for key, value in second.items() if key != "volumeMounts"}
+    del second["volumeMounts"], second["envFrom"]
+    assert first == second
 
 
 def test_the_spot_and_gpu_groups_can_be_appended_to_the_stored_cluster() -> None:
@@ -328,6 +329,13 @@ def test_each_stored_pod_has_its_own_claim_where_the_job_launches_the_island() -
     declared = [claim["metadata"]["name"] for claim in find_all(STORED, "PersistentVolumeClaim")]
     assert claims == declared
     assert len(set(claims)) == options["citizens"]
+
+
+def test_stored_pods_have_the_settings_that_hosts_need_after_a_relaunch() -> None:
+    spec = find(STORED, "RayCluster")["spec"]
+    settings = spec["headGroupSpec"]["template"]["spec"]["containers"][0]["envFrom"]
+    for group in spec["workerGroupSpecs"]:
+        assert group["template"]["spec"]["containers"][0]["envFrom"] == settings
 
 
 def test_the_guides_first_launch_creates_the_island() -> None:

@@ -339,7 +339,7 @@ def describe_lost_environment(name: str, lost: list[str]) -> str:
     """Return the alarm and warning text for the group `name` after it lost environment parts."""
     return (
         f"group {name!r} has lost the environment of the job that deployed it, including "
-        f"{', '.join(lost)}. New hosts use the environment of the job that launched the island. "
+        f"{', '.join(lost)}. New hosts use the runtime_env of the job that launched the island. "
         "Deploy the class with adopt_environment=True from a job that has the right environment, "
         "or run `paxos-ray deploy` with --env or --env-file"
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from collections import Counter
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ import pytest
 from tests.kubernetes import control_plane
 from tests.kubernetes.cluster import ZONE, Cluster, prepare
 from tests.kubernetes.manifests import (
+    DOCS,
     GATEWAY,
     IN_MEMORY,
     STORED,
@@ -159,3 +161,21 @@ def test_one_pod_is_evicted_at_a_time_whatever_the_autoscaler_does(kubernetes, f
     kubernetes.place(pods)
     kubernetes.mark_ready(pods)
     assert sum(kubernetes.evict(pod) for pod in pods) == 1
+
+
+@both_manifests
+def test_the_guides_upgrade_waits_until_a_deleted_pod_is_ready_again(kubernetes, file):
+    guide = (DOCS / "deployment.md").read_text()
+    (wait,) = re.findall(r"kubectl (wait pdb/.*) --timeout=", guide)
+    kubernetes.add_machines("abc" * 2)
+    kubernetes.apply(file)
+    first, *others = pods = pods_of(file)
+    kubernetes.place(pods)
+    kubernetes.mark_ready(pods)
+    kubernetes.delete(first)
+    kubernetes.place([first])
+    kubernetes.mark_ready(others)
+    with pytest.raises(AssertionError, match="timed out"):
+        kubernetes.kubectl(*wait.split(), "--timeout=1s")
+    kubernetes.mark_ready(pods)
+    assert "condition met" in kubernetes.kubectl(*wait.split(), "--timeout=60s")
