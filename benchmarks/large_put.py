@@ -16,7 +16,6 @@ import paxos_ray
 from benchmarks.actors import compare
 from benchmarks.counters import CITIZENS, local_ray, processor_s
 from benchmarks.report import Report
-from paxos_ray.system_files import sync_to_disk
 
 VALUE_BYTES = 200_000_000
 
@@ -47,6 +46,8 @@ def beside_files(report: Report, trials: int, island: paxos_ray.Island, director
         return time.perf_counter() - began
 
     def write_files() -> None:
+        from paxos_ray.system_files import sync_to_disk  # `side_by_side` runs earlier releases
+
         for path in paths:
             path.write_bytes(noise)
             sync_to_disk(path)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.released.installed import unpacked
 
 pytestmark = pytest.mark.slow
 
@@ -98,3 +101,21 @@ def test_the_embedded_benchmark_fills_a_folder_and_restarts_it(tmp_path: Path) -
     written = json.loads(figures.read_text())
     assert written["embedded.ended_runs"]["many"] >= 1_500 > written["embedded.ended_runs"]["few"]
     assert written["embedded.start_after_kill_many_over_few"] > 0
+
+
+@pytest.mark.parametrize(
+    ("module", "version"),
+    [
+        ("side_by_side.parts", "0.13.0"),
+        ("releases.caller", "0.7.0"),
+        ("short_runs.caller", "0.14.0"),
+        ("backups.subject", "0.15.0"),
+        ("counted_steps", "0.12.0"),
+        ("counted_runs", "0.16.0"),
+    ],
+)
+def test_a_program_for_an_earlier_release_imports_on_it(module: str, version: str) -> None:
+    folder = unpacked(version)
+    command = [sys.executable, "-c", f"import benchmarks.{module}"]
+    environment = {**os.environ, "PYTHONPATH": f"{folder}{os.pathsep}{ROOT}"}
+    subprocess.run(command, cwd=folder, env=environment, check=True, timeout=120)
