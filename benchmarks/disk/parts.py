@@ -149,17 +149,15 @@ class Benchmark:
     ) -> None:
         """Fill and measure the island twice."""
         tenth = len(keys) // 10
-        timed = max(1, min(runs // 20, _MAX_TIMED_RUNS))
+        timed = max(1, min(runs // 5, _MAX_TIMED_RUNS))
         stages = {
             "tenth": (keys[:tenth], runs // 10),
-            "whole": (keys[tenth:], runs - runs // 10),
+            "whole": (keys[tenth:], runs - runs // 10 - timed),
         }
         baseline: Results = {}
         for stage, (new_keys, new_runs) in stages.items():
-            self._fill(subject, f"{part}, {stage}", new_keys, new_runs - timed, steps, size)
-            subject.drop_cache()
-            took_s = seconds(partial(workload.run_jobs, subject.accounts, timed, steps, size))
-            for results in chain([{"new_runs_per_s": timed / took_s}], _operations(subject)):
+            self._fill(subject, f"{part}, {stage}", new_keys, new_runs, steps, size)
+            for results in chain(_operations(subject), _new_runs(subject, timed, steps, size)):
                 with self.report.printing(self._console):
                     self.report.details |= {
                         f"disk.{part}.{stage}.{name}": value for name, value in results.items()
@@ -233,6 +231,18 @@ def _operations(subject: Subject) -> Iterator[Results]:
         yield {"memory_mb": max(peak_mib, memory.peak_mib()) * 2**20 / 1e6}
     shutdown_s, launch_s = subject.restart_s()
     yield {"shutdown_s": shutdown_s, "launch_s": launch_s}
+
+
+def _new_runs(subject: Subject, count: int, steps: int, size: int) -> Iterator[Results]:
+    """Yield the rate of new runs on a newly launched island.
+
+    A checkpoint slows runs by about a third. The launch makes both sizes start equally far from
+    their next one, and `count` must span several.
+    """
+    workload.run_jobs(subject.accounts, _WARM_UP_RUNS, steps, size)
+    subject.drop_cache()
+    took_s = seconds(partial(workload.run_jobs, subject.accounts, count, steps, size))
+    yield {"new_runs_per_s": count / took_s}
 
 
 def _figures(results: Results, tenth: Results) -> Iterator[tuple[str, float]]:
