@@ -123,7 +123,10 @@ class Certificate:
         try:
             pair = self._load()
         except OSError as error:
-            return f"{self._chain} and its key cannot be loaded: {error.strerror}"
+            return (
+                f"{self._chain} and its key cannot be loaded: {error.strerror}. They must be "
+                "unencrypted PEM, and belong together"
+            )
         if pair.rank < self._served.rank:
             return f"{self._chain} {pair.flaw}"
         self._served = pair

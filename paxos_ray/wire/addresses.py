@@ -81,7 +81,7 @@ def checked_address(address: object, storage: object) -> str:
 
 def parse_gateway(url: str) -> GatewayAddress:
     """Parse a gateway's URL. Raises `InvalidArgument`, without quoting a possible secret."""
-    hosts, _, option = url[len(GATEWAY_SCHEME) :].partition("?")
+    hosts, _, option = url[len(GATEWAY_SCHEME) :].rstrip("\r\n").partition("?")
     if "@" in hosts:
         raise InvalidArgument("a gateway's address contains no secret: pass that separately")
     endpoints = tuple(map(_parse_endpoint, hosts.removesuffix("/").lower().split(",")))

@@ -286,6 +286,13 @@ def test_a_url_in_the_wrong_place_is_not_quoted_with_its_secret(scheme, rest):
         assert "hidden" not in str(raised.value)
 
 
+@pytest.mark.parametrize("rest", ["", ":7450", "?tls=off", "?ca=/ca.pem"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_a_url_from_a_file_may_end_with_a_newline(rest, newline):
+    url = f"paxos-ray://shop{rest}"
+    assert parse_gateway(url + newline) == parse_gateway(url)
+
+
 def test_an_existing_authority_file_can_have_any_name(tmp_path):
     (tmp_path / "ca#1?").touch()
     assert parse_gateway(f"paxos-ray://a?ca={tmp_path}/ca#1?").authority == f"{tmp_path}/ca#1?"
