@@ -51,7 +51,7 @@ class _Waiter:
     def __init__(self) -> None:
         self.woken = threading.Event()
         self.woken.set()
-        self.superseded = False
+        self.must_return = False
         self._idle_until = NOTHING
 
     def wake(self, top: Position) -> None:
@@ -140,6 +140,13 @@ class EventFeed:
                 self._notify_listeners(position, events)
             if not self._subscriptions:
                 return
+            if position.government != top.government:
+                # A new citizen has no earlier events. An idle watch must therefore learn its
+                # position before a quick renewal removes the last citizen that has them.
+                for waiter in self._waiters.values():
+                    waiter.must_return = True
+                    waiter.wake(top)
+                return
             if len(events) > MAX_MATCHED_EVENTS or any(event.value is MISSED for event in events):
                 for name in {event.object for event in events}:
                     for _, waiter in self._subscriptions.get(name, ()):
@@ -170,8 +177,8 @@ class EventFeed:
     ) -> tuple[FoundEvents, ...]:
         """Return the events for each request, waiting up to `limit_s` seconds if there are none.
 
-        At most `MAX_ANSWER_BYTES` are returned in total, and earlier items in `requests` take
-        priority.
+        A new government also ends the wait. At most `MAX_ANSWER_BYTES` are returned in total, and
+        earlier items in `requests` take priority.
 
         `watcher` identifies the watching process. A new call from the same process supersedes this
         one.
@@ -190,7 +197,7 @@ class EventFeed:
                     for request, f in zip(requests, found, strict=True)
                 ]
                 found = self._search(requests, waiter)
-                if not _is_idle(found) or waiter.superseded or deadline.expired or self._is_closed:
+                if not _is_idle(found) or waiter.must_return or deadline.expired or self._is_closed:
                     return found
                 waiter.woken.wait(deadline.left_s())
 
@@ -220,7 +227,7 @@ class EventFeed:
         with self._lock:
             earlier = self._waiters.pop(watcher, None)
             if earlier is not None:
-                earlier.superseded = True
+                earlier.must_return = True
                 earlier.wake(self.ring.top)
             self._waiters[watcher] = waiter
             for request in requests:

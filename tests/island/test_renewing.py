@@ -12,6 +12,7 @@ import pytest
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_list
 
 from paxos_ray import FewCitizens, NotEnoughCitizens, Superseded, __version__, launch
+from paxos_ray.client.streams import event_reader
 from paxos_ray.island.level_keeping import keep_current_level
 from paxos_ray.machines import FIRST, LEVEL
 from paxos_ray.retry import Deadline
@@ -23,6 +24,19 @@ from paxos_ray.transport.ray_internals import (
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
+
+
+def test_an_idle_watch_survives_a_renewal_within_one_poll(name: str, monkeypatch) -> None:
+    """The new citizens have no events from before they joined."""
+    monkeypatch.setattr(event_reader, "LONG_POLL_S", 600.0)
+    island = launch(name, 3, progress=False)
+    prices = island.map("prices")
+    with prices.watch() as watch:
+        prices.put("rope", 1)
+        assert watch.next(SOON_S).key == "rope"
+        island.renew(progress=False)
+        prices.put("nail", 2)
+        assert watch.next(SOON_S).key == "nail"
 
 
 def test_all_citizens_are_renewed_once_there_are_enough_and_nothing_is_lost(name: str) -> None:

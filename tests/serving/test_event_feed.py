@@ -1,4 +1,4 @@
-"""Delivery of events: a waiting call returns only when there are events for it."""
+"""Delivery of events: a waiting call returns for its events or a new government."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Waiting:
         self._who = who
 
         def work() -> None:
-            self.found = feed.wait(who, wants, SOON_S)
+            self.found = feed.wait(who, wants, 2 * SOON_S)  # longer than `values` waits
 
         before = feed._waiters.get(who)
         self._thread = threading.Thread(target=work)
@@ -82,6 +82,13 @@ def test_a_waiting_call_returns_only_for_matching_events(feed: EventFeed) -> Non
     put(feed, 4, value=4)
     assert waiting.values() == [[4], []]
     assert feed._subscriptions == feed._waiters == {}
+
+
+def test_a_new_government_ends_a_waiting_call(feed: EventFeed) -> None:
+    waiting = Waiting(feed, "me", want(0))
+    feed.append(Position(2, 0), ())
+    assert waiting.values() == [[]]
+    assert waiting.found[0].upto == Position(2, 0)
 
 
 def test_a_watch_of_a_prefix_returns_only_for_matching_keys(feed: EventFeed) -> None:
