@@ -59,7 +59,7 @@ def when_actor_ends(callback: Callable[[], object]) -> bool:
 
     This uses the actor's `__ray_shutdown__` method, which Ray invokes while Ray calls still work.
     The callback gets a new thread. Outside a task, the main threads of all workers give their calls
-    the same task IDs, and Ray aborts an actor that runs two tasks with the same ID at once.
+    the same task IDs, and Ray aborts an actor that runs two such tasks concurrently.
     """
     actor = current_actor()
     if actor is None:

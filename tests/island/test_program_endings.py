@@ -235,7 +235,7 @@ def test_a_lock_held_by_an_actor_is_released_when_it_exits(island: Island) -> No
 def test_exiting_actors_end_their_sessions_with_distinct_task_ids(
     island: Island, tmp_path: Path
 ) -> None:
-    """Ray would abort the coordinator if it ran two tasks with the same ID at once."""
+    """Ray would abort the coordinator if it ran two tasks with the same ID concurrently."""
 
     class Actor:
         def hold(self, name: str, lock: str) -> None:
