@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import time
+import tracemalloc
 
 import pytest
 
@@ -20,6 +21,7 @@ from paxos_ray.storage.locations import (
     write_bytes,
     writing,
 )
+from paxos_ray.storage.remote import files
 from tests.support.soon import until
 
 pytestmark = pytest.mark.slow
@@ -96,6 +98,34 @@ def test_a_slow_upload_outlasts_the_timeout(store):
     with store_timeout(8):
         upload(f"{store.url}/file", bytes(30 << 20))
     assert (store.root / "file").stat().st_size == 30 << 20
+
+
+@pytest.mark.parametrize("store", ["sftp"], indirect=True)
+def test_downloads_around_the_part_size_are_complete(store, monkeypatch):
+    part = 1 << 20
+    monkeypatch.setattr(files, "_PART_BYTES", part)
+    for size in 0, 1, part - 1, part, part + 1, 3 * part + 12_345:
+        content = os.urandom(size)
+        upload(f"{store.url}/{size}", content)
+        with reading(f"{store.url}/{size}") as path:
+            assert path.read_bytes() == content
+
+
+@pytest.mark.parametrize("store", ["sftp"], indirect=True)
+def test_a_download_uses_bounded_memory_when_paramiko_abandons_its_prefetch(store, monkeypatch):
+    content = os.urandom(16 << 20)
+    upload(f"{store.url}/file", content)
+    monkeypatch.setattr(files, "_PART_BYTES", 1 << 20)
+    # paramiko does this whenever the reader catches up with the thread that sends the requests.
+    monkeypatch.setattr("paramiko.SFTPFile._read_prefetch", lambda *_: None)
+    tracemalloc.start()
+    try:
+        with reading(f"{store.url}/file") as path:
+            _, peak = tracemalloc.get_traced_memory()
+            assert path.read_bytes() == content
+    finally:
+        tracemalloc.stop()
+    assert peak < len(content) / 2
 
 
 @with_directories

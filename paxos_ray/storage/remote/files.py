@@ -34,6 +34,7 @@ _PART_BYTES = 16 << 20
 _MAX_PARTS = 10_000  # S3's limit for one object
 _AZURE_BLOCKS = 4  # as many bytes as one part
 _BLOCK_BYTES = 1 << 18
+_SFTP_BLOCK_BYTES = 1 << 15  # one request
 
 _DRAFT_NAME = re.compile(r"\.paxos-ray-(\d+)-[0-9a-f]{32}")
 _MAX_DRAFT_AGE_S = 86_400
@@ -182,10 +183,28 @@ async def _read_s3_range(filesystem: Any, path: str, start: int, end: int) -> by
 def download(request: Request, target: Path) -> None:
     """Copy the file to a local path."""
     if "sftp" in request.protocols:  # fsspec ignores the callback
-        request.filesystem.ftp.get(request.path, str(target), request.report_progress)
+        _download_sftp(request, target)
     else:
         options = _memory_limits(request, "get_file")
         request.call("get_file", request.path, str(target), callback=_callback(request), **options)
+
+
+def _download_sftp(request: Request, target: Path) -> None:
+    """Download one part at a time.
+
+    If the reader catches up with paramiko's prefetch thread, it requests the remaining blocks again
+    and never frees the prefetched ones. A plain `get` would then hold the whole file in memory.
+    """
+    ftp = request.filesystem.ftp
+    size = ftp.stat(request.path).st_size
+    with ftp.open(request.path, "rb") as source, target.open("wb") as file:
+        while True:
+            if file.tell() % _PART_BYTES == 0:
+                getattr(source, "_prefetch_data", {}).clear()
+                source.prefetch(min(size, file.tell() + _PART_BYTES))
+            if not file.write(source.read(_SFTP_BLOCK_BYTES)):
+                return
+            request.report_progress()
 
 
 def upload(request: Request, source: Path | bytes) -> None:
