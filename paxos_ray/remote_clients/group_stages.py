@@ -19,6 +19,9 @@ from paxos_ray.wire import calls
 SILENCE_S: Final = 2.5
 """How long a starting owner can be silent before its group counts as unchanged."""
 
+_OLDER_SILENCE_S: Final = 1.5
+"""How long an older owner can be silent. It delays probes, so this is below `UNRESPONSIVE_S`."""
+
 _POLL_INTERVALS_S: Final = {Stage.EXPECTED: 0.02, Stage.DORMANT: 0.25}
 
 
@@ -71,7 +74,7 @@ class GroupStages:
                 line.call(CALL, pickle.dumps(tuple(Request.of(calls.await_class(group)))), done)
             else:
                 line.call(GROUP_STAGE, pickle.dumps(group), done)
-            await asyncio.wait([response], timeout=SILENCE_S)
+            await asyncio.wait([response], timeout=_OLDER_SILENCE_S if is_older else SILENCE_S)
             while stage is not None and not response.done():
                 self._report(group, stage)
                 await asyncio.wait([response], timeout=_POLL_INTERVALS_S[stage])

@@ -170,7 +170,9 @@ def with_old_release():
 
 
 @pytest.mark.folder_only
-def test_a_client_waits_for_a_worker_of_the_previous_release(shop):
+def test_a_client_waits_for_a_worker_of_the_previous_release(shop, monkeypatch):
+    # This worker delays probes too, so it would count as unresponsive within the usual `SILENCE_S`.
+    monkeypatch.setattr("paxos_ray.remote_clients.group_stages.SILENCE_S", SOON_S)
     start_stuck_worker(shop, first="note(paxos_ray.__version__)", env=with_old_release())
     assert "0.16.0" in shop.notes
     order = shop.attach().actors("orders")["ann"]
