@@ -5,6 +5,7 @@ import json
 import os
 import time
 import tracemalloc
+from itertools import cycle
 
 import pytest
 
@@ -126,6 +127,24 @@ def test_a_download_uses_bounded_memory_when_paramiko_abandons_its_prefetch(stor
     finally:
         tracemalloc.stop()
     assert peak < len(content) / 2
+
+
+@pytest.mark.parametrize("store", ["webdav"], indirect=True)
+def test_an_aborted_listing_is_repeated_and_never_trusted(store, monkeypatch):
+    from webdav4.multistatus import MultiStatusResponse
+
+    upload(f"{store.url}/folder/file")
+    aborts = cycle([True, True, True, False])
+
+    def parse(response):  # rclone appends this if a file disappears during the listing
+        return MultiStatusResponse(response.text + "Internal Server Error" * next(aborts))
+
+    monkeypatch.setattr("webdav4.client.parse_multistatus_response", parse)
+    assert names_in(f"{store.url}/folder") == ["file"]
+    check_parent(f"{store.url}/folder/other")
+    aborts = cycle([True])
+    with pytest.raises(StorageError, match="junk after document element"):
+        names_in(f"{store.url}/folder")
 
 
 @with_directories

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, wait
 from contextlib import suppress
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
@@ -22,6 +23,8 @@ from paxos_ray.wire.errors import StorageError
 
 T = TypeVar("T")
 
+_LISTING_RETRIES = 20
+_LISTING_RETRY_DELAY_S = 0.05
 _MAX_IDLE_S = 60.0  # firewalls silently drop idle connections
 _MAX_TRANSFER_S = 3600.0  # without reported progress, even if the store responds to probes
 _MIN_BYTES_PER_S = 10_000
@@ -73,9 +76,25 @@ class Request:
         """Call a filesystem method. `sent_bytes` is the size of an upload."""
         self.report_progress()
         if not self.is_async:
-            return getattr(self.filesystem, method)(*args, **options)
+            call = partial(getattr(self.filesystem, method), *args, **options)
+            is_listing = "webdav" in self.protocols and method in ("ls", "info")
+            return self._list_webdav(call) if is_listing else call()
         coroutine = getattr(self.filesystem, f"_{method}")(*args, **options)
         return self.run(coroutine, self._patience_s(method, sent_bytes))
+
+    def _list_webdav(self, call: Callable[[], T]) -> T:
+        """Repeat a listing that the server aborts, as rclone does if a file disappears meanwhile.
+
+        The status has been sent by then, so the only sign is malformed XML.
+        """
+        from xml.etree.ElementTree import ParseError
+
+        for _ in range(_LISTING_RETRIES):
+            with suppress(ParseError):
+                return call()
+            time.sleep(_LISTING_RETRY_DELAY_S)
+            self.report_progress()
+        return call()
 
     def _patience_s(self, method: str, sent_bytes: int | None) -> float:
         """Return how long past the timeout a healthy call may report no progress."""
