@@ -24,6 +24,9 @@ UNHEALTHY_AFTER_S = 10.0
 PLANNED_CHANGE_S = 60.0
 """Replaces `UNHEALTHY_AFTER_S` while an island is launching or scaling without any failure."""
 
+REJOIN_S = 60.0
+"""How long a relay that was isolated may take to reach the voters that joined without it."""
+
 CALM_S = 2.0
 """A survey may have started this long ago, so it may miss the effects of newer failures."""
 
@@ -95,9 +98,8 @@ class HealthEvents:
         if health != self._health[0]:
             self._health = health, now
         wall_time = time.time()  # another node's clock may be ahead
-        recorded, later = _last_health(
-            [e for e in self._events.known.events if e.time <= wall_time and e.kind != RUNS_FAILED]
-        )
+        past = [e for e in self._events.known.events if e.time <= wall_time]
+        recorded, later = _last_health([event for event in past if event.kind != RUNS_FAILED])
         causes = [event for event in later if event.severity != "info" or event.kind in _CHANGES]
         if health == "healthy":
             if (recorded == health and not causes) or self._alarms:
@@ -106,8 +108,10 @@ class HealthEvents:
             is_due = report.progress.shaped and is_calm and not _lists_dead_host(report, causes)
         elif recorded == health or (health == "degraded" and report.starting_groups):
             return
-        elif health == "down" and _has_just_regained_quorum(later, wall_time):
+        elif health == "down" and _has_just_regained_quorum(past, wall_time):
             return  # the survey may have started before that
+        elif health == "down" and self._events.was_isolated_after(wall_time - REJOIN_S):
+            return  # the survey only shows what this relay can reach
         else:
             is_planned = {event.severity for event in causes} == {"info"}
             is_due = now - self._health[1] >= (

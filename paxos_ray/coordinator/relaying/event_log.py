@@ -113,6 +113,10 @@ class EventLog(EventRecorder):
         may_forget = self._settings.storage is not None and not self._settings.storage_sync
         return voters >= 3 and not has_damage and not may_forget
 
+    @override
+    def was_isolated_after(self, time: float) -> bool:
+        return isolation.isolated_until(self._observer, self.known.events) > time
+
     async def run(self) -> None:
         """Push new events to all citizens and poll them round-robin, until `close` is called."""
         seen, rounds = -1, 0

@@ -42,6 +42,10 @@ class EventRecorder:
         """Return whether a failure among this many voters is guaranteed to have lost no data."""
         return False
 
+    def was_isolated_after(self, time: float) -> bool:
+        """Return whether this process was cut off after `time` while another had a majority."""
+        return False
+
     def _log_level(self, event: IslandEvent) -> int:
         return _LEVELS[event.severity]
 

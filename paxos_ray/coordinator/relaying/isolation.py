@@ -82,6 +82,12 @@ def corrections(events: Sequence[IslandEvent]) -> Iterator[IslandEvent]:
             yield from _changed(event, {"severity": "info", "text": text})
 
 
+def isolated_until(observer: str, events: Sequence[IslandEvent]) -> float:
+    """Return when a relay's latest outage ended if it was corrected, and otherwise `-inf`."""
+    own = [outage for outage in _outages(events) if outage.observer == observer]
+    return own[-1].until if own and own[-1].lost.severity != "error" else -math.inf
+
+
 def _outages(events: Sequence[IslandEvent]) -> list[_Outage]:
     """Return the outages whose relay is known. Before 0.18, no two IDs shared an observer."""
     by_observer: dict[str, list[_Outage]] = defaultdict(list)

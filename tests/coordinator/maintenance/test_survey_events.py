@@ -166,6 +166,44 @@ def test_a_survey_from_before_the_majority_returned_records_no_outage() -> None:
     assert scene.show(report("a"), 3) == []
 
 
+def test_another_relay_s_health_event_does_not_make_an_old_survey_count() -> None:
+    scene = Scene()
+    scene.show(report("a"), 20)
+    scene.log.record("quorum_regained", "info", "A majority of the voters is back.")
+    scene.log.merge([IslandEvent(time.time(), "degraded", "warning", "The island is degraded.")])
+    assert scene.show(report("a"), 3) == []
+
+
+def corrected_outage(monkeypatch) -> Scene:
+    """Return a coordinator that has no majority, and has learned that its deputy had one."""
+    scene = Scene()
+    monkeypatch.setattr(time, "time", lambda: 1_000 + scene.now)
+    scene.log.record("quorum_lost", "error", "There is no majority.")
+    assert scene.show(report("a"), 20) == ["down"]
+    scene.log.merge([IslandEvent(1_001, "deputy", "warning", "Clients failed over.")])
+    assert "down" not in [event.kind for event in scene.log.known.events]
+    return scene
+
+
+def test_an_isolated_coordinator_does_not_repeat_a_corrected_outage(monkeypatch) -> None:
+    assert corrected_outage(monkeypatch).show(report("a"), 100) == []
+
+
+def test_an_isolated_coordinator_gets_time_to_reach_the_new_voters(monkeypatch) -> None:
+    scene = corrected_outage(monkeypatch)
+    scene.log.record("quorum_regained", "info", "A majority of the voters is back.")
+    assert scene.show(report("a"), 50) == []
+    assert scene.show(report("a"), 20) == ["down"]
+
+
+def test_a_real_outage_right_after_a_corrected_one_is_recorded(monkeypatch) -> None:
+    scene = corrected_outage(monkeypatch)
+    scene.log.record("quorum_regained", "info", "A majority of the voters is back.")
+    scene.show(report("ab"), 5)
+    scene.log.record("quorum_lost", "error", "There is no majority.")
+    assert scene.show(report("a"), 12) == ["down"]
+
+
 def test_an_incident_is_resolved_by_health_even_if_no_survey_saw_it() -> None:
     now = time.time()
     healthy = IslandEvent(now - 9, "healthy", "info", "")
