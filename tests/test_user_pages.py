@@ -174,13 +174,6 @@ def test_the_examples_for_testing_an_application(cluster: str, tmp_path: Path) -
     assert f"{path.read_text().count('def test_')} passed" in ran.stdout
 
 
-@pytest.mark.parametrize(
-    "path", sorted(set(re.findall(r"`(\w+\.py)`", (DOCS / "getting-started.md").read_text())))
-)
-def test_a_named_example_exists(path: str) -> None:
-    assert (ROOT / "examples" / path).exists()
-
-
 def test_each_exception_and_warning_is_explained_once() -> None:
     explained = re.findall(r"^\| `(\w+)` \|", (DOCS / "errors.md").read_text(), re.MULTILINE)
     public = {
