@@ -35,6 +35,9 @@ PER_LINK = 4
 LATE_DEPARTURE = 2
 """The leader may hear from a replaced voter through a deputy, and demote and remove it late."""
 
+LATE_REPLACEMENT = 3
+"""After that departure, the other end's replacement joins, copies the state and becomes a voter."""
+
 
 def cases(citizens, choices):
     return [pytest.param(citizens, each, id=f"{citizens}-{'-'.join(each)}") for each in choices]
@@ -106,9 +109,10 @@ def test_a_broken_link(citizens, link):
         island.network.blocked |= {ends, ends[::-1]} if direction == "and" else {ends}
         # The coordinator replaces a voter that it cannot reach, because there is a spare node.
         await keeps_serving(island, PER_LINK + PER_LOSS, seconds=30.0)
-        await keeps_serving(island, LATE_DEPARTURE, seconds=STEADY_S)
         # Between relays, each end's voter is lost to the other relay until TCP resends.
         ends_lost = 2 if {sender, receiver} <= {*RELAYS} else 1
+        late = LATE_DEPARTURE + (ends_lost - 1) * LATE_REPLACEMENT
+        await keeps_serving(island, late, seconds=STEADY_S)
         await repair(island, citizens, ends_lost * PER_LOSS)
 
     play(scenario, citizens, citizens + 1)
