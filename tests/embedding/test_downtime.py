@@ -118,8 +118,9 @@ def test_a_short_downtime_counts_in_full_for_a_limit(embed, set_clock):
         island = embed()
         reports = island.actors("reports", Reports, max_runs=Limit(rate=1, period_s=45))
         assert reports.status().limits["max_runs"].in_period == 0
-        reports["sales"].sync.start().cancel()
+        run = reports["sales"].sync.start()
         until(lambda reports=reports: reports.status().limits["max_runs"].in_period == 1)
+        run.cancel()  # a run that is cancelled before its admission does not count
         island.shutdown()
 
 
