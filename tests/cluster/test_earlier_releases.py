@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 import ray
-from ray.exceptions import ActorUnavailableError
+from ray.exceptions import ActorDiedError, ActorUnavailableError
 
 import paxos_ray
 from paxos_ray.transport.ray_calls import actors_of, named, names
@@ -65,12 +65,18 @@ def citizens(name):
 
 
 def relay_ids(name):
-    return {actor_id(named(relay, name)) for relay in RELAYS}
+    """Wait until all relays exist. A deputy is briefly missing while it moves to a better node."""
+
+    def ids():
+        actors = actors_of(name)
+        return {*RELAYS} <= {*actors} and {actor_id(actors[relay]) for relay in RELAYS}
+
+    return until(ids, lambda: names(name))
 
 
 def release_of(name, relay):
-    """Return the release that a relay runs, or None while Ray restarts it."""
-    with suppress(ActorUnavailableError):
+    """Return the release that a relay runs, or None while it restarts or moves."""
+    with suppress(ActorUnavailableError, ActorDiedError, ValueError):
         call = named(relay, name).__ray_call__
         return ray.get(call.remote(lambda _: sys.modules["paxos_ray"].__version__))
     return None
