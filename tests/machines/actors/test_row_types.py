@@ -94,7 +94,9 @@ def report(tmp_path_factory: pytest.TempPathFactory) -> str:
         source = (ROOT / mistake.file).read_text()
         assert source.count(mistake.right) == 1, f"{mistake.file} has changed: update MISTAKES"
         copy = directory / Path(mistake.file).name
-        copy.write_text(source.replace(mistake.right, mistake.wrong))
+        # Mypy's cache takes a copy for the real file if both have the same size, as after a swap.
+        changed = source.replace(mistake.right, mistake.wrong)
+        copy.write_text(changed + "\n" * (len(changed) == len(source)))
         command += "--shadow-file", mistake.file, str(copy)
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     return result.stdout + result.stderr
