@@ -40,6 +40,11 @@ def book(hotels, guests):
     return book
 
 
+def await_undo(run):
+    """Call this before `advance`, which passes time even during a wait with a zero timeout."""
+    until(lambda: "the undo" in str(run.status().waits_for))
+
+
 def await_advice(run):
     until(lambda: "only waits for signal 'approval'" in str(run.status().waits_for))
 
@@ -91,6 +96,7 @@ def test_an_undo_that_takes_the_run_starts_after_its_grace(
 
 def test_advance_starts_the_undo_on_time(island, book):
     run, _ = book("direct", ["withdraw"])
+    await_undo(run)
     island.advance(600_000)
     status = run.status()
     assert (status.state, (status.changed - status.created).total_seconds()) == ("completed", 30)
@@ -114,6 +120,7 @@ def test_an_undo_waits_again_for_a_run_that_resumed(island, hotels, guests, capl
 def test_the_warning_appears_when_the_undo_starts(island, hotels, guests, caplog):
     children = hotels[0].book.start(), hotels[1].book.start(patience_s=60)
     run = guests["ann"].book.start(children, "direct", ["ignore"], {}, {})
+    await_undo(run)
     island.advance(59_000)
     assert RELEASE not in caplog.text
     island.advance(1_000)
@@ -139,6 +146,7 @@ def test_a_run_may_resume_while_the_undo_waits_for_a_thread(island, hotels, gues
 def test_the_next_attempt_waits_for_a_run_that_resumed(island, hotels, guests):
     child = hotels[0].book_slowly.start()
     run = guests["ann"].book.start([child], "direct", ["fail_once"], {}, {"attempts": 2})
+    await_undo(run)
     island.advance(30_000)
     child.signal("approval")
     island.advance(200_000)
@@ -174,6 +182,7 @@ def test_the_advice_names_the_run_and_ends_the_wait(island, hotels, guests, plac
 
 def test_later_undos_still_wait_for_the_run(island, book):
     run, child = book("direct", ["ignore", "unbook"])
+    await_undo(run)
     island.advance(600_000)
     assert outside.notes == ["ignored"]
     child.signal("approval")
@@ -183,6 +192,7 @@ def test_later_undos_still_wait_for_the_run(island, book):
 
 def test_an_undo_that_takes_the_run_still_waits_for_its_result(island, book):
     run, _ = book("result", ["ignore"])
+    await_undo(run)
     island.advance(600_000)
     assert outside.notes == []
     assert "only waits for signal 'approval'" in run.status().waits_for
@@ -190,6 +200,7 @@ def test_an_undo_that_takes_the_run_still_waits_for_its_result(island, book):
 
 def test_an_undo_waits_for_a_run_that_also_has_a_timer(island, book):
     run, child = book("direct", ["withdraw"], patience_s=3_600)
+    await_undo(run)
     island.advance(600_000)
     assert child.status().state == "waiting"
     assert "only waits" not in run.status().waits_for
@@ -198,6 +209,7 @@ def test_an_undo_waits_for_a_run_that_also_has_a_timer(island, book):
 @pytest.mark.parametrize("way", ["direct", "result"])
 def test_a_cancellation_does_not_wait_forever_for_another_child(island, book, way):
     run, *children = book(way, ["cancel"], count=2)
+    await_undo(run)
     island.advance(30_000)
     run.result(SOON_S)
     for child in children:
