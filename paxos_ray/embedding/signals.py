@@ -27,6 +27,7 @@ from paxos_ray.retry import Deadline
 _SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 _LOGGING_TIMEOUT_S = 1.0
 _LOGGING_POLL_S = 0.001
+_STREAM_TIMEOUT_S = 0.05
 
 _native: Any = sys.modules["_signal"]
 _set_handler = _native.signal
@@ -81,13 +82,15 @@ class _Handler:
             self._die(number)
 
     def _must_finish_logging(self, frame: FrameType | None) -> bool:
-        """Return whether to wait for the main thread to leave a log handler.
+        """Return whether to wait for the main thread to leave a log handler or a `print`.
 
-        Shutdown also logs, so it avoids suspending the main thread inside one.
+        Shutdown also logs, so it avoids suspending the main thread while that holds their locks.
         """
         self._logging_deadline = self._logging_deadline or Deadline(_LOGGING_TIMEOUT_S)
+        if self._logging_deadline.expired:
+            return False
         modules = (caller.f_globals.get("__name__") for caller, _ in walk_stack(frame))
-        return "logging" in modules and not self._logging_deadline.expired
+        return "logging" in modules or _is_output_locked()
 
     def _resend_after(self, wait: Callable[[], None], number: int) -> None:
         global _delay
@@ -111,6 +114,20 @@ class _Handler:
             _set_handler(number, _native.SIG_DFL)
             signal.raise_signal(number)
             os._exit(128 + number)  # PID 1 in a container ignores the signal
+
+
+def _is_output_locked() -> bool:
+    """Return whether a standard stream is locked. Python runs signal handlers during its writes."""
+
+    def flush() -> None:
+        for stream in sys.stdout, sys.stderr:
+            with suppress(Exception):  # the stream may be closed, or replaced by anything
+                stream.flush()
+
+    probe = threading.Thread(target=flush, name="paxos_ray flush", daemon=True)
+    probe.start()
+    probe.join(_STREAM_TIMEOUT_S)
+    return probe.is_alive()
 
 
 def is_dying() -> bool:

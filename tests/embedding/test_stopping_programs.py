@@ -242,6 +242,32 @@ def test_ctrl_c_ends_the_grace_period(programs, number):
     check_restart(programs, charged_by="second")
 
 
+PRINTING = """
+    import io
+
+    class Terminal(io.FileIO):
+        def write(self, data):  # the stream's buffer is locked during this call
+            if data == b"progress":
+                signal.raise_signal(signal.SIGTERM)
+            return super().write(data)
+
+    work = use_client
+    start(grace_s=0)
+    stream = io.TextIOWrapper(io.BufferedWriter(Terminal(2, "w", closefd=False)))
+    sys.{name} = logging.root.handlers[0].stream = stream
+    print("progress", end="", file=stream, flush=True)
+    wait_for("never")
+"""
+
+
+@pytest.mark.parametrize("name", ["stdout", "stderr"])
+def test_sigterm_during_a_print_does_not_block_the_stop(programs, name):
+    program = start_and_signal(programs, PRINTING.format(name=name), None)
+    assert program.wait(SOON_S) == -signal.SIGTERM
+    assert "interrupted 3 steps" in programs.output
+    check_restart(programs, charged_by="second")
+
+
 SLOW_HANDLER = """
     import logging, signal
 
