@@ -351,6 +351,16 @@ def patient_events(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos_ray.island.events.TIMEOUT_S", SOON_S)
 
 
+@pytest.fixture
+def diverted_notices(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Send Ray's notices to stderr in the drivers that the test starts, to compare their stdout.
+
+    A Ray thread prints notices, such as a worker's death, even with `log_to_driver=False`. One can
+    span several lines and begin in the middle of a driver's line, so they cannot be filtered out.
+    """
+    monkeypatch.setenv("PAXOS_RAY_TEST_DIVERT_NOTICES", "1")
+
+
 @pytest.fixture(autouse=True, scope="session")
 def held_process_changes() -> None:
     """Keep the package's process-wide changes in place for the whole test session.

@@ -17,7 +17,7 @@ import paxos_ray
 from tests.support.lean_node import LEAN_PYTHON
 from tests.support.logged_errors import python_path
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster", "diverted_notices")]
 
 ROOT = Path(__file__).parents[1]
 LIMIT_S = 180

@@ -18,6 +18,7 @@ JOB = re.compile(r'^```python title="job.py"\n(.*?)^```$', re.MULTILINE | re.DOT
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("diverted_notices")
 def test_a_detached_step_outlives_a_crash_and_a_release(tmp_path: Path) -> None:
     (program,) = JOB.findall((ROOT / "docs" / "ray-steps.md").read_text())
     assert 'ray.init("local"' in program, "on a cluster, the process id is that of another machine"

@@ -74,7 +74,7 @@ def test_the_changed_program_survives_its_leader_on_ray(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("cluster")
+@pytest.mark.usefixtures("cluster", "diverted_notices")
 def test_the_counter_prints_what_its_comments_say(tmp_path: Path) -> None:
     """Run the program in a separate process, on the Ray that the tests share."""
     path = tmp_path / "program.py"

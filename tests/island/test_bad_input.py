@@ -188,6 +188,7 @@ def test_ray_that_is_not_initialised() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("diverted_notices")
 def test_ray_that_was_shut_down(cluster: str, island: Island) -> None:
     """Calls after `ray.shutdown()` do not make Ray start a cluster, in any thread."""
     program = (

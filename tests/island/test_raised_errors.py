@@ -78,6 +78,7 @@ print("all caught")
 '''
 
 
+@pytest.mark.usefixtures("diverted_notices")
 def test_programs_and_their_tasks_catch_what_a_method_raises(
     cluster: str, name: str, tmp_path: Path
 ) -> None:

@@ -51,6 +51,7 @@ island.shutdown()
 """
 
 
+@pytest.mark.usefixtures("diverted_notices")
 def test_an_island_on_uvloop() -> None:
     """The coordinator is killed and restarted midway."""
     ran = subprocess.run(

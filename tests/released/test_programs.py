@@ -45,7 +45,7 @@ PROGRAMS = [
 ]
 
 
-@pytest.mark.usefixtures("cluster")
+@pytest.mark.usefixtures("cluster", "diverted_notices")
 @pytest.mark.parametrize("path", PROGRAMS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
 def test_a_program_prints_the_same_as_before(path: Path, tmp_path: Path) -> None:
     address = ray.get_runtime_context().gcs_address

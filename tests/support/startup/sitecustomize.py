@@ -9,3 +9,5 @@ if not any(argument.endswith("forked_worker.py") for argument in sys.orig_argv[:
 
     if "PAXOS_RAY_TEST_JITTER" in os.environ:
         import jitter  # noqa: F401
+    if "PAXOS_RAY_TEST_DIVERT_NOTICES" in os.environ:
+        import ray_notices  # noqa: F401
