@@ -32,7 +32,7 @@ from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.family_rows import Parent
 from paxos_ray.machines.actors.schema.rows import Plain, parser_of
 from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
-from paxos_ray.retry import Backoff, spawn
+from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import PaxosError
 
 Advise = Callable[[Attempt, str], None]
@@ -109,14 +109,16 @@ async def _await_each(client: Client, runner: Runner, undo: Attempt, advise: Adv
             if undo.step.skips(callee):
                 continue
             owner = Parent(runner.name, undo.actor.key, undo.run_id, is_cleanup=True)
-            tasks = [
-                spawn(_end_of(client, wait, Dependency(client.island_id, callee, None, owner))),
-                spawn(_until_exempt(client, runner, undo, callee, advise)),
+            waits = [
+                _end_of(client, wait, Dependency(client.island_id, callee, None, owner)),
+                _until_exempt(client, runner, undo, callee, advise),
             ]
             if callee.request_key:
-                tasks.append(spawn(_until_circular(client, runner, undo, callee)))
+                waits.append(_until_circular(client, runner, undo, callee))
+            # The caller handles their errors, which `spawn` would also log.
+            tasks = [asyncio.create_task(each) for each in waits]
             try:
-                done: set[asyncio.Task[Exception | None]] = set()
+                done: set[asyncio.Task[None]] = set()
                 while wait in callees and not done:
                     if undo.is_over or client.closed:
                         return
@@ -124,8 +126,7 @@ async def _await_each(client: Client, runner: Runner, undo: Attempt, advise: Adv
                         tasks, timeout=_CHECK_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
                     )
                 for task in done:
-                    if (error := task.result()) is not None:
-                        raise error
+                    task.result()
             finally:
                 for task in tasks:
                     task.cancel()
@@ -149,14 +150,14 @@ async def _until_exempt(
     undo.step.exempt |= {callee}
 
 
-async def _end_of(client: Client, wait: object, dependency: Dependency) -> Exception | None:
-    """Wait for a callee to finish. Returns an error if that cannot be confirmed."""
+async def _end_of(client: Client, wait: object, dependency: Dependency) -> None:
+    """Wait for a callee to finish. Raises an error if that cannot be confirmed."""
     if isinstance(wait, Response):
         with suppress(Exception):  # the call itself failed
             await wait
-        return None
+        return
     callee = dependency.callee
-    try:
+    with suppress(*GONE):
         if callee.request_key:
             await _await_reply(client, dependency)
         elif callee.run_id:
@@ -166,11 +167,6 @@ async def _end_of(client: Client, wait: object, dependency: Dependency) -> Excep
             response = Response[None](CALL_BYTES)
             ActorCaller.of(client, callee.group).add(Call(callee.key, BARRIER, b"", response))
             await response
-    except GONE:
-        pass
-    except Exception as error:  # noqa: BLE001 - it is raised in the other task
-        return error
-    return None
 
 
 async def _await_reply(client: Client, dependency: Dependency) -> None:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
+
 import pytest
 
 import paxos_ray
+from paxos_ray.durable.runtime.steps import callee_waits
 from tests.durable import outside
 from tests.durable.approvals import Guest, Hotel
 from tests.durable.runs import reaches
@@ -92,6 +96,28 @@ def test_an_undo_that_takes_the_run_starts_after_its_grace(
     run.result(SOON_S)
     assert outside.notes == ["cancelled", "unbooked"]
     assert f"the run {child.id!r} of hotels[0] {RELEASE}" in caplog.text
+
+
+@pytest.mark.parametrize("check", ["signal_wait_of", "is_circular"])
+def test_a_host_that_ends_while_it_checks_a_run_logs_no_error(
+    island, book, monkeypatch, caplog, check
+):
+    entered, original = threading.Event(), getattr(callee_waits, check)
+
+    async def outlast_host(client, *args):
+        monkeypatch.setattr(callee_waits, check, original)
+        entered.set()
+        while not client.closed:  # noqa: ASYNC110 - closing a client sets no event
+            await asyncio.sleep(0)
+        raise client.closed_by
+
+    monkeypatch.setattr(callee_waits, check, outlast_host)
+    run, child = book("direct", ["ignore"])
+    assert entered.wait(SOON_S)
+    island.kill_hosts()
+    child.signal("approval")
+    run.result(SOON_S)
+    assert "a background task failed" not in caplog.text
 
 
 def test_advance_starts_the_undo_on_time(island, book):
