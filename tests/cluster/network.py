@@ -100,6 +100,12 @@ class Network:
         for way in ("--source", "--destination"):
             self._iptables("-A", "FORWARD", way, address(machine), "--jump", "DROP")
 
+    def reset(self, sender: int, receiver: int) -> None:
+        """Answer one machine's TCP packets to another with resets, despite any other fault."""
+        ends = "--source", address(sender), "--destination", address(receiver)
+        reject = "--protocol", "tcp", "--jump", "REJECT", "--reject-with", "tcp-reset"
+        self._iptables("-I", "FORWARD", *ends, *reject)
+
     def close_ports(self, first: int, last: int) -> None:
         """Drop all TCP packets between machines to and from these ports. Senders get no error."""
         for end in ("--sport", "--dport"):
@@ -154,6 +160,12 @@ class Network:
     def heal(self) -> None:
         """Remove all network faults except those from `losing` and `throttled`."""
         self._iptables("--flush", "FORWARD")
+
+    def heal_except(self, machine: int, other: int) -> None:
+        """Undo a `cut`, except for the link to one other machine."""
+        self.split([machine], [other])
+        for way in ("--source", "--destination"):
+            self._iptables("-D", "FORWARD", way, address(machine), "--jump", "DROP")
 
     def _filter(self, what: str, sender: int, receiver: int) -> None:
         ends = ("--source", address(sender), "--destination", address(receiver))

@@ -114,7 +114,22 @@ def test_actors_resume_without_a_node_and_stay_when_it_returns(nodes, cut, user,
         nodes.network.heal()
         user.call(work.await_status, name)
         time.sleep(STEADY_S)
-        assert user.call(traffic.hosts, name) == during
+        assert user.call(traffic.hosts, name) == during, user.call(work.events, name, "host_died")
+
+
+def test_hosts_stay_when_one_link_to_the_coordinator_returns_late(nodes, cut, user, name):
+    with under_load(user, name, hosts=3):
+        machine = coordinator_of(user, name)
+        lose(cut, user, name, machine)
+        during = user.call(traffic.hosts, name)
+        (late,) = set(WORKERS) - {machine, user.call(traffic.machine_of_leader, name)}
+        nodes.network.heal_except(machine, late)
+        nodes.network.reset(machine, late)  # so that both probes fail immediately
+        until(lambda: any("cut off" in e.text for e in user.call(work.events, name, "degraded")))
+        time.sleep(2)
+        nodes.network.heal()
+        user.call(work.await_status, name)
+        assert user.call(traffic.hosts, name) == during, user.call(work.events, name, "host_died")
 
 
 def test_an_isolated_coordinator_leaves_no_outage_on_record(nodes, cut, user, name):

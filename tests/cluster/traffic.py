@@ -166,6 +166,13 @@ def machine_of_actor(name: str, prefix: str) -> int:
     return machine_of_node(node)
 
 
+def machine_of_leader(name: str) -> int:
+    """Return the machine of the island's leader."""
+    leader = paxos_ray.attach(name).status().leader
+    assert leader is not None and leader.node_id is not None
+    return machine_of_node(leader.node_id)
+
+
 def machine_of_node(node: str) -> int:
     """Return the machine of the node with this ID."""
     (record,) = [each for each in ray.nodes() if each["NodeID"] == node]

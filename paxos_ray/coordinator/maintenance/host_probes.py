@@ -22,6 +22,9 @@ If a ping is a full interval late, the host's process is probed. The host is dec
 ignores two probes. An actor method cannot block a probe.
 """
 
+REJOIN_S = 10.0
+"""How long a relay distrusts its own probes after it has regained a majority."""
+
 SILENT = "its process is not responding"
 
 
@@ -75,10 +78,15 @@ class HostProbes:
 
         A relay that is cut off finds all hosts silent. It must not conclude anything, because its
         request to remove them would take effect when its node returns. The second probe therefore
-        waits for a read, which needs a majority.
+        waits for a read, which needs a majority. The link to the process may return later than
+        those, so for `REJOIN_S` the voters must also confirm the loss.
         """
         await self._router.ask(messages.READ, seal([]))
-        return await process_answers(address, PROCESS_TIMEOUT_S)
+        if await process_answers(address, PROCESS_TIMEOUT_S):
+            return True
+        if self._router.majority_s >= REJOIN_S:
+            return False
+        return await self._router.links.ask_voters(address) is not Verdict.LOST
 
     async def is_reachable_by_voters(self, address: RayAddress) -> bool:
         """Return whether a process is alive although this relay cannot reach it."""

@@ -15,9 +15,9 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
-from ray.exceptions import GetTimeoutError, RayError, RpcError
+from ray.exceptions import ActorUnavailableError, GetTimeoutError, RayError, RpcError
 
 from paxos_ray.coordinator.maintenance.host_environments import (
     FIELDS,
@@ -322,7 +322,7 @@ class HostSupervisor:
         If it failed to start and another would fail too, returns the reason.
         """
         peer = HostPeer(actor, self._router.credentials)
-        introducing = asyncio.ensure_future(peer.introduce.remote())
+        introducing = asyncio.ensure_future(self._introduce(id, peer))
         try:
             make_room = Deadline(NO_ROOM_S)
             while not (await asyncio.wait([introducing], timeout=INTRODUCTION_TIMEOUT_S))[0]:
@@ -337,7 +337,7 @@ class HostSupervisor:
                 elif make_room.expired:
                     await self._make_room(name, id, actor)
                     make_room = Deadline(NO_ROOM_S)
-            introduction: HostIntroduction = introducing.result()
+            introduction = introducing.result()
             if introduction.error is not None:
                 backoff.next_s()
                 return introduction.error
@@ -372,6 +372,16 @@ class HostSupervisor:
             introducing.cancel()
             peer.close()
         return None
+
+    async def _introduce(self, id: str, peer: HostPeer) -> HostIntroduction:
+        """Ask for a host's introduction. A broken connection does not show that a host is lost."""
+        while True:
+            try:
+                return cast(HostIntroduction, await peer.introduce.remote())
+            except ActorUnavailableError:
+                if id not in self._joined:  # it has no actors yet, and is not being probed
+                    raise
+            await asyncio.sleep(INTRODUCTION_TIMEOUT_S)
 
     async def _is_lost(self, name: str, id: str, address: RayAddress | None) -> bool:
         return not (await self._probes.lives(address) or await self._must_stay(name, id, address))

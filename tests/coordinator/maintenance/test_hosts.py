@@ -9,11 +9,13 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from ray.exceptions import ActorUnavailableError
 
 from paxos_ray.coordinator.maintenance import host_environments, host_probes, hosts
 from paxos_ray.coordinator.maintenance.host_moves import HostMoves
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.relaying.witnesses import Verdict
+from paxos_ray.retry import Backoff
 from paxos_ray.wire.reports import Node
 from tests.durable.group_summary import SUMMARY
 from tests.support.soon import SOON_S
@@ -34,6 +36,35 @@ def test_a_supervisor_that_was_cut_off_does_not_blame_its_hosts(monkeypatch):
     probes = host_probes.HostProbes(router(ask=read_after_healing))
     assert asyncio.run(probes.lives(("host", 1)))
     assert probe.call_count == 2
+
+
+@pytest.mark.parametrize("verdict", Verdict)
+@pytest.mark.parametrize("has_rejoined", [False, True])
+def test_a_supervisor_that_has_just_rejoined_needs_the_voters_to_confirm_a_loss(
+    monkeypatch, has_rejoined, verdict
+):
+    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=False))
+    relay = router(majority_s=2.0 if has_rejoined else math.inf)
+    relay.links.ask_voters = AsyncMock(return_value=verdict)
+    lives = asyncio.run(host_probes.HostProbes(relay).lives(("host", 1)))
+    assert lives is (has_rejoined and verdict is not Verdict.LOST)
+
+
+@pytest.mark.parametrize("has_joined", [False, True])
+def test_a_broken_connection_to_a_running_host_does_not_remove_it(monkeypatch, has_joined):
+    failure = ActorUnavailableError("connection reset", None)
+    introduce = AsyncMock(side_effect=[failure, failure, Mock(error="it has answered")])
+    monkeypatch.setattr(hosts, "HostPeer", lambda *_: Mock(introduce=Mock(remote=introduce)))
+    monkeypatch.setattr(hosts, "HostEvents", Mock())
+    monkeypatch.setattr(hosts, "INTRODUCTION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(host_probes, "process_answers", AsyncMock(return_value=True))
+    supervisor = hosts.HostSupervisor(router(), Mock(), addresses={"h-1": ("host", 1)})
+    supervisor._joined = {"h-1"} if has_joined else set()
+    supervisor._groups["carts"] = Mock(hosts=[Mock(outdated=False)])
+    supervisor._is_stranded = AsyncMock(return_value=False)
+    monkeypatch.setattr(hosts, "actor_record", AsyncMock())
+    watch = supervisor._watch("carts", "h-1", Mock(), Backoff(1, 1), has_joined)
+    assert asyncio.run(watch) == ("it has answered" if has_joined else None)
 
 
 def test_a_suspect_is_removed_without_rays_control_service(monkeypatch):
