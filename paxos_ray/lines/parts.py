@@ -21,8 +21,11 @@ from paxos_ray.lines.frames import PART, RECEIPT, Frame, FrameReader
 MAX_WHOLE_BYTES: Final = 64 << 10
 """The largest body that is sent in one frame."""
 
-MIN_WINDOW_BYTES: Final = 256 << 10
-"""How much may be in flight before anything is known about the network."""
+MIN_WINDOW_BYTES: Final = 64 << 10
+"""How much may be in flight before anything is known about the network.
+
+A renewal can always wait behind this much for each connection that shares a slow link.
+"""
 
 QUEUE_S: Final = 0.2
 """How long the parts beyond `MIN_WINDOW_BYTES` may wait in the network's buffers."""

@@ -57,6 +57,19 @@ def test_the_window_grows_to_fill_a_network_and_is_forgotten_when_idle(monkeypat
     assert len(sender.written) < 2 * MIN_WINDOW_BYTES
 
 
+def test_less_than_a_second_of_parts_is_ahead_of_a_small_frame_at_one_megabit(monkeypatch):
+    now, bytes_per_s = 0.0, 125_000
+    monkeypatch.setattr(real_time, "monotonic", lambda: now)
+    sender, receiver, tick_bytes = End(), End(), bytes_per_s // 100
+    sender.send("a", 1, CALL, LARGE)
+    while now < 10:
+        assert tick_bytes < len(sender.written) < bytes_per_s
+        now += 0.01
+        data, sender.written = sender.written[:tick_bytes], sender.written[tick_bytes:]
+        receiver.feed(data)
+        receiver.deliver_to(sender)
+
+
 def test_parts_count_toward_the_size_limit():
     sender, receiver = End(), End()
     sender.send("a", 1, CALL, LARGE)
