@@ -78,8 +78,8 @@ class HostProbes:
 
         A relay that is cut off finds all hosts silent. It must not conclude anything, because its
         request to remove them would take effect when its node returns. The second probe therefore
-        waits for a read, which needs a majority. The link to the process may return later than
-        those, so for `REJOIN_S` the voters must also confirm the loss.
+        waits for a read, which needs a majority. Links can return one by one, so for `REJOIN_S`
+        after the majority returns, the voters must also confirm the loss.
         """
         await self._router.ask(messages.READ, seal([]))
         if await process_answers(address, PROCESS_TIMEOUT_S):
