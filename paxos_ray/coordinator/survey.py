@@ -56,6 +56,7 @@ async def survey(
 ) -> IslandReport:
     """Ask the citizens for their reports, and combine them. See `Coordinator.survey`."""
     started = [m for m in router.members.values() if m.able and m.introduction is not None]
+    were_starting = hosts.starting_groups()  # a report may predate their first hosts
     reports = await asyncio.gather(*(report_of(router, m, digest, limit_s) for m in started))
     answered = tuple(report for report in reports if report is not None)
     government, unknown = router.government, router.discovery.unknown
@@ -77,7 +78,7 @@ async def survey(
         lost_environments=hosts.environments.lost.copy(),
         host_activity=hosts.activity.copy(),
         silent_hosts=hosts.silent_hosts(),
-        starting_groups=hosts.starting_groups(),
+        starting_groups=tuple(dict.fromkeys((*were_starting, *hosts.starting_groups()))),
         unusable_files=router.failure_handler.unusable_files.copy(),
         blocked_steps=hosts.shortages.blocked.copy(),
         release=__version__,
