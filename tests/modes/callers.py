@@ -15,10 +15,14 @@ from tests.modes import agent, hosted
 from tests.modes.agent import Message
 from tests.modes.styles import BLOCKING
 from tests.support.gateways import SECRET
+from tests.support.ray_tasks import kill_unfinished
 from tests.support.soon import SOON_S, until
 
 TASK_CPUS = 0.05
 """Small enough that all the tasks of a batch run concurrently."""
+
+EXIT_GRACE_S = 10.0
+"""How long a task that was told to exit has before it is killed."""
 
 
 class Caller:
@@ -184,7 +188,8 @@ class TaskCaller(Caller):
             ray.get(self._reference, timeout=SOON_S)
 
     def _stop(self):
-        ray.cancel(self._reference, force=True)
+        is_exiting = self._connection is not None
+        kill_unfinished([self._reference], EXIT_GRACE_S if is_exiting else 0)
 
 
 class StepCaller(Caller):

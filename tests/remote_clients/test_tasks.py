@@ -9,6 +9,7 @@ from ray.exceptions import TaskCancelledError
 
 import paxos_ray
 from paxos_ray.client import blocking
+from tests.support.ray_tasks import kill_unfinished
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -26,7 +27,7 @@ def cancel_once_lending(task):
         with pytest.raises(TaskCancelledError):
             ray.get(task, timeout=SOON_S)
     except BaseException:
-        ray.cancel(task, force=True)
+        kill_unfinished([task])
         raise
 
 

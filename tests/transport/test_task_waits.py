@@ -20,6 +20,7 @@ from paxos_ray.client import blocking
 from paxos_ray.transport import task_waits
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.ray_internals import node_cpus
+from tests.support.ray_tasks import kill_unfinished
 from tests.support.soon import SOON_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cluster")]
@@ -86,13 +87,6 @@ def produce(name):
     island.queue(f"{name} queue").put(1)
     island.map(f"{name} map").put("key", 1)
     island.counter(name).increment()
-
-
-def kill_unfinished(tasks):
-    """Ray can abort the driver if a task that has just finished is cancelled."""
-    _, unfinished = ray.wait(tasks, num_returns=len(tasks), timeout=0)
-    for task in unfinished:
-        ray.cancel(task, force=True)
 
 
 def start_waiting(island, wait, name, count):
