@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine
 from typing import Any, TypeVar
 
 from paxos_ray import real_time
@@ -71,6 +71,16 @@ class Deadline:
     def timeout_s(self) -> float | None:
         """Return the remaining seconds as a timeout, or None if there is no limit."""
         return None if self.at == math.inf else self.left_s()
+
+
+async def within(work: Awaitable[T], limit_s: float | None) -> T:
+    """Await `work`, or cancel it and raise `TimeoutError` after `limit_s` seconds.
+
+    On Python 3.11, `asyncio.wait_for` ignores a cancellation that arrives as its work finishes, so
+    a loop around it would keep running.
+    """
+    async with asyncio.timeout(limit_s):
+        return await work
 
 
 def spawn(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

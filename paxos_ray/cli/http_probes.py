@@ -12,6 +12,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 import paxos_ray
+from paxos_ray.retry import within
 
 TIMEOUT_S = 3.0
 """How long a probe waits for its check."""
@@ -34,7 +35,7 @@ class _Check:
                 target=self._run, args=(self._call,), name="paxos-ray probe", daemon=True
             ).start()
         try:
-            return await asyncio.wait_for(asyncio.wrap_future(self._call), TIMEOUT_S)
+            return await within(asyncio.wrap_future(self._call), TIMEOUT_S)
         except TimeoutError:
             return False
 

@@ -18,7 +18,7 @@ from paxos_ray.gateway.relay_calls import RelayCalls
 from paxos_ray.gateway.upstream import Channel
 from paxos_ray.local.server import Done, outcome_of
 from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.retry import Deadline, spawn
+from paxos_ray.retry import Deadline, spawn, within
 from paxos_ray.transport.ray_internals import session_name
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call, Receiver, Routes
@@ -96,7 +96,7 @@ class RayChannel(Channel):
         lookup = self._lists.get(call.method)
         if lookup is None or lookup.done():
             lookup = self._lists[call.method] = spawn(in_thread(outcome_of, self._look_up, call))
-        limited = asyncio.wait_for(asyncio.shield(lookup), _LIST_TIMEOUT_S)
+        limited = within(asyncio.shield(lookup), _LIST_TIMEOUT_S)
         spawn(_forward(limited, partial(self._on_coordinator, done)))
 
     # -- in threads ---------------------------------------------------------------------------

@@ -21,7 +21,7 @@ from paxos_ray.machines import decode_replies
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES
 from paxos_ray.machines.actors.schema.answers import hosts_in
 from paxos_ray.machines.level import OLDEST_SERVED
-from paxos_ray.retry import spawn
+from paxos_ray.retry import spawn, within
 from paxos_ray.transport.large_values import put_piece
 from paxos_ray.transport.link import RayLink
 from paxos_ray.transport.lookup import NoCoordinator, coordinator_of, identified
@@ -206,5 +206,5 @@ async def _result(channel: Channel, call: Call[R]) -> R | None:
     response: asyncio.Future[R] = asyncio.get_running_loop().create_future()
     channel.send(Request.of(call), partial(set_outcome, response))
     with suppress(CallFailed, PaxosError, TimeoutError):
-        return await asyncio.wait_for(response, UNREACHABLE_AFTER_S / 2)
+        return await within(response, UNREACHABLE_AFTER_S / 2)
     return None

@@ -28,7 +28,7 @@ from typing_extensions import override
 
 from paxos_ray.client.event_loop import in_thread, set_outcome
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
-from paxos_ray.retry import spawn
+from paxos_ray.retry import spawn, within
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.line_rpc import ASK_HOST, Done
 from paxos_ray.transport.peer import Peer
@@ -216,7 +216,7 @@ class DetouringPeer(HostPeer):
         answer: asyncio.Future[Any] = asyncio.Future()
         arguments = self._id, "introduce", ()
         relay.ask(ASK_HOST, arguments, lambda result, error: set_outcome(answer, result, error))
-        return await asyncio.wait_for(answer, PROCESS_TIMEOUT_S)
+        return await within(answer, PROCESS_TIMEOUT_S)
 
     async def _ask_witnesses(self, address: RayAddress, silent_since: float) -> None:
         """Warn if the host is alive although no relay forwards calls to it."""

@@ -18,7 +18,7 @@ from typing_extensions import override
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core.position import Position
 from paxos_ray.lines.line import Line
-from paxos_ray.retry import Backoff, spawn
+from paxos_ray.retry import Backoff, spawn, within
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.line_rpc import WATCH, call_by_line, send_echo
 from paxos_ray.transport.peer import LinePolicy, Peer, forward_outcome, try_connect
@@ -166,7 +166,7 @@ class RelayLines:
 
         async def call_later() -> None:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self.first_attempt.wait(), FIRST_LINE_TIMEOUT_S)
+                await within(self.first_attempt.wait(), FIRST_LINE_TIMEOUT_S)
             self.first_attempt.set()
             callback()
 

@@ -16,7 +16,7 @@ from ray.exceptions import RayError
 
 from paxos_ray.coordinator.membership.stored_files import TASK_LIMIT_S, run_on_node
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.retry import Deadline
+from paxos_ray.retry import Deadline, within
 from paxos_ray.storage.file import citizen_id_of, file_name
 from paxos_ray.storage.inventory import describe_file
 from paxos_ray.storage.listing import browse
@@ -98,4 +98,4 @@ class ForeignFiles:
 
 async def _run(node: str, function: Any, *arguments: Any) -> Any:
     task = await asyncio.to_thread(run_on_node, node, function, *arguments)
-    return await asyncio.wait_for(task, TASK_LIMIT_S)
+    return await within(task, TASK_LIMIT_S)

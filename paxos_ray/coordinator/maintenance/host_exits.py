@@ -14,7 +14,7 @@ from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.hosting.host_actor import LINGER_S
 from paxos_ray.machines.actors.calls import Store, StoreCall, change_of
 from paxos_ray.machines.actors.schema.answers import Summary
-from paxos_ray.retry import spawn
+from paxos_ray.retry import spawn, within
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.killed_actors import await_exit
 from paxos_ray.transport.ray_calls import find_named
@@ -62,7 +62,7 @@ class HostExits:
         with contextlib.suppress(Exception):  # it is gone or slow
             actor = await asyncio.to_thread(find_named, HOST + id, self._router.island)
             with contextlib.closing(HostPeer(actor, self._router.credentials)) as peer:
-                await asyncio.wait_for(peer.flush.remote(), LINGER_S)
+                await within(peer.flush.remote(), LINGER_S)
         await asyncio.to_thread(self._kill, id)
 
     def _kill(self, id: str) -> None:

@@ -47,7 +47,7 @@ from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.values.paged_snapshot import Fields
-from paxos_ray.retry import Backoff, Deadline, spawn
+from paxos_ray.retry import Backoff, Deadline, spawn, within
 from paxos_ray.transport import registry
 from paxos_ray.transport.citizens import HostPeer
 from paxos_ray.transport.hosts import relayed_hosts
@@ -203,7 +203,7 @@ class HostSupervisor:
             is_settled = all(group["settled"] or group.get("held") for group in groups.values())
             interval_s = POLL_INTERVAL_S if is_settled else UNSETTLED_POLL_INTERVAL_S
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._changed.wait(), interval_s if groups else None)
+                await within(self._changed.wait(), interval_s if groups else None)
 
     async def _read_groups(self) -> dict[str, Summary]:
         answer = unseal(await self._router.ask(messages.READ, seal([ALL_SUMMARIES])))

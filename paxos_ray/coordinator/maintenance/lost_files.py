@@ -13,6 +13,7 @@ from paxos_ray.coordinator.maintenance.large_values import LargeValueRepair
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.stored_files import TASK_LIMIT_S, run_on_node
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.retry import within
 from paxos_ray.storage.directory import Citizens, sweep
 from paxos_ray.wire.reports import Node
 
@@ -63,7 +64,7 @@ async def delete_lost_files(
 async def _sweep(node: Node, storage: str, citizens: Citizens, values: bool) -> None:
     try:
         task = await asyncio.to_thread(run_on_node, node.id, sweep, storage, citizens, values)
-        await asyncio.wait_for(task, TASK_LIMIT_S)
+        await within(task, TASK_LIMIT_S)
     except (RayError, TimeoutError) as error:
         why = str(error) or f"the node did not respond within {TASK_LIMIT_S:g} s"
         log.warning("unused files in %s on %s were not deleted: %s", storage, node.address, why)

@@ -22,6 +22,7 @@ from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.slow_citizens import SlowCitizens
 from paxos_ray.coordinator.relaying.router import Router
+from paxos_ray.retry import within
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.events import IslandEvent
@@ -114,7 +115,7 @@ class RelayPlacement:
         deputy = self._deputy()
         assert deputy is not None
         with contextlib.suppress(RayError, NotAdmitted, TimeoutError):  # clients wake it, too
-            await asyncio.wait_for(deputy.peer.alive.remote(), DEPUTY_TIMEOUT_S)
+            await within(deputy.peer.alive.remote(), DEPUTY_TIMEOUT_S)
         await announce(move)
         if move.startswith(_SLOW_MOVE):
             # If this fails, the coordinator restarts on the same node.

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable, Iterable
 
 from paxos_ray.coordinator.relaying.members import Member
+from paxos_ray.retry import within
 
 
 class TurnScheduler:
@@ -85,5 +86,5 @@ class ChangeCounter:
             if self._next is None:
                 self._next = asyncio.Event()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._next.wait(), limit_s)
+                await within(self._next.wait(), limit_s)
         return self.count

@@ -213,3 +213,21 @@ def test_a_host_is_silent_until_it_responds(monkeypatch: pytest.MonkeyPatch) -> 
     for silent in ({"h-1": 40}, {}):
         supervisor._note_answer("h-1", None)
         assert supervisor.silent_hosts() == silent
+
+
+@pytest.mark.parametrize("iterations", range(4))
+def test_a_supervisor_that_was_just_woken_stops_when_it_is_cancelled(iterations):
+    async def run():
+        supervisor = hosts.HostSupervisor(router(), Mock())
+        supervisor._read_groups = AsyncMock(return_value={"carts": {**SUMMARY, "hosts": []}})
+        supervisor._ask, supervisor._moves = AsyncMock(), AsyncMock()
+        running = asyncio.ensure_future(supervisor.run(is_new_launch=False))
+        await asyncio.sleep(0.01)
+        supervisor.wake()
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        running.cancel()
+        await asyncio.wait([running], timeout=5)
+        assert running.cancelled()
+
+    asyncio.run(run())

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from paxos_ray.coordinator.relaying.scheduling import ChangeCounter
 
 
@@ -34,3 +36,19 @@ def test_a_timeout_ends_the_wait() -> None:
         return await ChangeCounter().wait(0, 0.01)
 
     assert asyncio.run(run()) == 0
+
+
+@pytest.mark.parametrize("iterations", range(4))
+def test_a_change_does_not_hide_a_cancellation(iterations: int) -> None:
+    async def run() -> None:
+        counter = ChangeCounter()
+        waiting = asyncio.ensure_future(counter.wait(0, 60.0))
+        await asyncio.sleep(0.01)
+        counter.notify()
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        was_waiting = waiting.cancel()
+        await asyncio.wait([waiting])
+        assert waiting.cancelled() is was_waiting
+
+    asyncio.run(run())

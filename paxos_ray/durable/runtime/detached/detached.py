@@ -60,7 +60,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import InvalidArguments, NoContext, format_error
 from paxos_ray.machines.pickling.applications import turn_imports
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
-from paxos_ray.retry import spawn
+from paxos_ray.retry import spawn, within
 from paxos_ray.wire.errors import PaxosError
 
 
@@ -276,7 +276,7 @@ class AttemptProcess:
                 has_report = reports.entries or reports.must_confirm_erasure
                 if not (has_report or reports.has_new_callees()):
                     with suppress(TimeoutError):
-                        await asyncio.wait_for(self._has_news.wait(), self._poll_s)
+                        await within(self._has_news.wait(), self._poll_s)
                 answer = await ask_island(self._client, reports.next())
                 reports.answer(answer, self._client.link.hosts.now_ms())
         finally:
