@@ -81,8 +81,9 @@ class Garbage:
         for _ in range(_PARTS_PER_STEP):
             if not parts:
                 return False
-            part = parts.pop()
-            if sys.getrefcount(part) > 2:  # `part` and the argument
+            part, unshared = parts.pop(), object()
+            # Whether the argument counts as a reference depends on the Python version.
+            if sys.getrefcount(part) > sys.getrefcount(unshared):
                 continue
             take = _TAKE.get(type(part))
             if take is not None and len(part) > _PARTS_PER_STEP:

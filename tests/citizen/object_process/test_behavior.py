@@ -442,6 +442,14 @@ def test_unused_objects_are_freed_in_steps_and_shared_ones_are_kept() -> None:
     assert len(shared["kept"]) == 1 and shared["kept"][0].parts == ()
 
 
+def test_a_value_with_one_other_reference_is_left_intact() -> None:
+    shared = list(range(3_000))
+    garbage = Garbage([[shared]])
+    while garbage.let_go():
+        pass
+    assert len(shared) == 3_000
+
+
 @pytest.mark.slow
 @pytest.mark.may_log("no new checkpoint")
 def test_a_citizen_continues_if_it_cannot_open_files_or_start_threads(
