@@ -10,6 +10,7 @@ import asyncio
 import selectors
 import sys
 import threading
+import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -32,7 +33,8 @@ def use_default_loop_policy() -> None:
     Ray workers use uvloop if it is installed, but two uvloop loops cannot start subprocesses
     concurrently.
     """
-    if sys.version_info < (3, 14):
+    # Python 3.14 deprecates policies, but Ray still installs one.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         asyncio.set_event_loop_policy(None)
 
 
