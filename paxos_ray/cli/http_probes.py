@@ -12,7 +12,6 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 import paxos_ray
-from paxos_ray.retry import within
 
 TIMEOUT_S = 3.0
 """How long a probe waits for its check."""
@@ -35,7 +34,8 @@ class _Check:
                 target=self._run, args=(self._call,), name="paxos-ray probe", daemon=True
             ).start()
         try:
-            return await within(asyncio.wrap_future(self._call), TIMEOUT_S)
+            async with asyncio.timeout(TIMEOUT_S):
+                return await asyncio.wrap_future(self._call)
         except TimeoutError:
             return False
 

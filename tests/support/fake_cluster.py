@@ -154,6 +154,8 @@ class FakeCluster:
         for id in ("b", "c"):
             await self.arrive(router, id)
         await until(router, lambda government: len(government.parliament) == 3)
+        legislators = [actor.citizen.state.legislator for actor in self.actors.values()]
+        await until(router, lambda known: all(each.government == known for each in legislators))
         self.leave(router)
 
     async def enter(self, way_s: Callable[[], float] = lambda: CALL_S) -> Router:
