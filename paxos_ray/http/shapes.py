@@ -262,7 +262,8 @@ def _annotations_of(cls: type) -> dict[str, Any]:
         from annotationlib import Format
 
         return inspect.get_annotations(cls, format=Format.FORWARDREF)
-    return inspect.get_annotations(cls)
+    else:  # noqa: RET505 - type checkers skip a version's branch only in this form
+        return inspect.get_annotations(cls)
 
 
 def _hints_of(generic: _Type) -> dict[str, Any]:

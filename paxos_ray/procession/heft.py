@@ -44,7 +44,7 @@ class Heft(Generic[T]):
             raise InvalidSetting(f"limit must be a number above 0, not {limit!r}")
         self.queue = queue
         self.weigh = weigh
-        self.limit = limit
+        self.limit: float = limit
         self.current: float = 0
         self.peak: float = 0
         self._weights: deque[float] = deque()  # the weights of the nodes held, in order

@@ -71,7 +71,7 @@ def _encode_request(request: Synchronize | Write) -> Any:
 
 def _decode_request(flat: tuple[Any, ...]) -> Synchronize | Write:
     kind, names, (number, id, a, b, c, d), entries, written, stateful, proposals = flat
-    common = (
+    common: tuple[Any, ...] = (
         *names,
         _new(Ballot, (number, id)),
         _new(Position, (a, b)),

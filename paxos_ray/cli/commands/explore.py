@@ -135,8 +135,8 @@ def _json(exploration: Exploration, seconds: float) -> dict[str, Any]:
 def _show(exploration: Exploration, summary: dict[str, Any]) -> None:
     finding = exploration.finding
     if finding is not None:
-        for number, line in enumerate(finding.path, 1):
-            typer.echo(f"{number:3d} {line}")
+        for step, line in enumerate(finding.path, 1):
+            typer.echo(f"{step:3d} {line}")
         typer.echo(f"{finding.name}: {finding.detail}")
     end = "all states" if exploration.complete else f"{exploration.frontier:,} states left"
     if finding is not None:

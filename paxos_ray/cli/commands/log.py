@@ -55,11 +55,11 @@ def log(
         if begin == EARLIEST:
             begin = _earliest(island)
         with island.log(begin, timeout_s=timeout) as stream:
-            for number, entry in enumerate(stream, 1):
+            for printed, entry in enumerate(stream, 1):
                 head = [] if as_json else [entry.position, f"{entry.stamp_ms / 1000:.3f}"]
                 for line in _as_json(entry) if as_json else _as_text(entry, short):
                     print_row(*head, line)
-                if number == count:
+                if printed == count:
                     return
 
 

@@ -239,9 +239,9 @@ class _SwarmRun:
         failures = self.tally.failures
         with Progress.counting(shown=sys.stderr.isatty()) as progress:
             task = progress.add_task("shrinking", total=len(failures) * PATIENCE)
-            for number, failure in enumerate(failures, 1):
+            for done, failure in enumerate(failures, 1):
                 self.say(self._shrink(failure.seed, directory, lambda _: progress.advance(task)))
-                progress.update(task, completed=number * PATIENCE)
+                progress.update(task, completed=done * PATIENCE)
 
     def _shrink(self, seed: int, directory: Path, progress: Callable[[int], None]) -> str:
         """Shrink one failure and return a line describing the result."""

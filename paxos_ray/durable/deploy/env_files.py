@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from io import StringIO
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.pickling.applications import without_inputs
 from paxos_ray.process_changes import set_variables
@@ -67,7 +67,7 @@ class _Line(NamedTuple):
 
 def checked_paths(paths: object) -> list[str]:
     """Return the paths in the `env_file` option. Raises `InvalidArgument`."""
-    listed = paths if isinstance(paths, list | tuple) else [paths]
+    listed: Sequence[Any] = paths if isinstance(paths, list | tuple) else [paths]
     if not all(isinstance(each, str | os.PathLike) for each in listed):
         raise InvalidArgument("env_file must be the path of a file, or a list of paths")
     return list(map(os.fsdecode, listed))

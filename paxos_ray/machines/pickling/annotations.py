@@ -10,21 +10,23 @@ from types import FunctionType
 from typing import Any, ForwardRef
 
 if sys.version_info >= (3, 14):
-    from annotationlib import Format, get_annotations
+    from annotationlib import Format
+
+    _get_annotations = partial(inspect.get_annotations, format=Format.FORWARDREF)
+    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+else:
+    _get_annotations = inspect.get_annotations
+    _signature = inspect.signature
 
 
 def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
     """Return a class's or function's annotations. Undefined names become a `ForwardRef`."""
-    if sys.version_info >= (3, 14):
-        return get_annotations(owner, format=Format.FORWARDREF)
-    return inspect.get_annotations(owner)
+    return _get_annotations(owner)
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Return `inspect.signature(function)`, allowing undefined names in annotations."""
-    if sys.version_info >= (3, 14):
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return _signature(function)
 
 
 cached_signature = lru_cache(maxsize=1024)(signature_of)

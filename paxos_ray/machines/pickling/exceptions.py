@@ -150,7 +150,8 @@ def _corrected(error: BaseException) -> tuple[Any, tuple[Any, ...], dict[str, An
 
     It resets `args` and the attributes outside `__dict__` after construction.
     """
-    make, arguments, state = (*error.__reduce_ex__(5), None)[:3]
+    padded: tuple[Any, ...] = (*error.__reduce_ex__(5), None)
+    make, arguments, state = padded[:3]
     return make, arguments, {**(state or {}), **members_of(error), "args": error.args}
 
 

@@ -37,7 +37,8 @@ def is_digest(value: Any) -> bool:
 def pickled_parts(value: Any) -> tuple[Any, Any]:
     """Return the arguments and state that pickle stores, or raise if it stores anything else."""
     reduced = value.__reduce_ex__(5)
-    make, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+    padded: tuple[Any, ...] = (*reduced, None, None, None)
+    make, arguments, state, items, pairs = padded[:5]
     if isinstance(reduced, str) or items is not None or pairs is not None:
         raise TypeError("the object is not defined by its arguments and state")
     return arguments[1:] if make.__name__ == "__newobj__" else arguments, state

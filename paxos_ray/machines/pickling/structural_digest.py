@@ -215,7 +215,8 @@ class StructureReader:
         reduced = value.__reduce_ex__(4) if reduce is None else reduce(value)
         if isinstance(reduced, str):
             return b"g" + _text(f"{kind.__qualname__} {reduced}")
-        make, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+        padded: tuple[Any, ...] = (*reduced, None, None, None)
+        make, arguments, state, items, pairs = padded[:5]
         parts = [self.of(make), *map(self.of, arguments), b"|", self._state(state), b"|"]
         if items is not None:
             parts.extend(map(self.of, items))

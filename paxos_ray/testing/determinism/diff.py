@@ -83,7 +83,8 @@ def _parts(value: Any) -> list[tuple[str, Any, Any]]:
         reduced = value.__reduce_ex__(4) if reduce is None else reduce(value)
         if isinstance(reduced, str):
             return []
-        _, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+        padded: tuple[Any, ...] = (*reduced, None, None, None)
+        _, arguments, state, items, pairs = padded[:5]
         parts = [(f"({n})", n, item) for n, item in enumerate(arguments)]
         parts += _attributes(state)
         parts += [(f"[{n}]", n, item) for n, item in enumerate(items or ())]
