@@ -16,7 +16,10 @@ from ray.autoscaler._private.util import hash_launch_conf
 from tests.shown import ROOT
 from tests.support.extras import require
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:datetime.datetime.utcnow:DeprecationWarning"),
+]
 
 
 class Cloud:

@@ -19,7 +19,7 @@ def test_the_gate_runs_each_part_in_one_of_its_steps() -> None:
     script = GATE.read_text()
     (steps,) = re.findall(r"^steps=\(([^)]*)\)", script, re.MULTILINE)
     assert sorted(steps.split()) == sorted(re.findall(r"^step_(\w+)\(\)", script, re.MULTILINE))
-    assert sorted(re.findall(r"--part (\w+)", script)) == sorted(PARTS)
+    assert {*re.findall(r"--part (\w+)", script)} == PARTS.keys()
 
 
 def test_each_entry_names_tests_that_exist() -> None:
@@ -60,7 +60,7 @@ def test_the_quick_suite_lists_existing_paths() -> None:
 @pytest.mark.skipif(not GATE.exists(), reason="the source distribution omits the gate")
 def test_the_constraints_pin_every_requirement_of_the_default_steps() -> None:
     constraints = GATE.with_name("constraints.txt").read_text()
-    pins = dict(re.findall(r"^(\S+)==(\S+)$", constraints, re.MULTILINE))
+    pins = dict(re.findall(r"^(\S+)==(\S+)", constraints, re.MULTILINE))
     project = tomllib.loads((TESTS.parent / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     for line in (*project["dependencies"], *extras["test"], *extras["dev"], *extras["docs"]):

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import select
 import sys
+
+from tests.support.pidfd import pidfd_open
 
 
 def main() -> None:
     """Wait for the owner to exit. The cleanup module is imported only when it is needed."""
     try:
-        owner = os.pidfd_open(int(sys.argv[1]))
+        owner = pidfd_open(int(sys.argv[1]))
     except ProcessLookupError:
         pass
     else:

@@ -15,6 +15,7 @@ import typing
 from collections.abc import Iterator
 from enum import Enum
 from importlib import import_module
+from types import UnionType
 from typing import Any
 
 PACKAGE = "paxos_ray"
@@ -303,4 +304,6 @@ def plain(value: Any) -> Any:
             field.name: plain(getattr(value, field.name)) for field in dataclasses.fields(value)
         }
         return {type(value).__name__: members}
+    if isinstance(value, UnionType):  # Python 3.14 renamed this class
+        return "<a UnionType>"
     return f"<a {type(value).__name__}>"

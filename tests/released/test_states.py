@@ -26,9 +26,11 @@ def test_there_is_a_file_for_the_current_level() -> None:
 def test_a_state_is_read_and_continues(state: str) -> None:
     stored = STATES[state]
     replica = read(stored)
-    assert replica.digest() == stored["digest"]
+    is_runnable = "object" not in replica.objects().values() or stored["python"] == PYTHON
+    if is_runnable:  # otherwise the digest records that an object waits for its class
+        assert replica.digest() == stored["digest"]
     assert answers(replica) == stored["answers"]
-    if "object" in replica.objects().values() and stored["python"] != PYTHON:
+    if not is_runnable:
         pytest.skip(f"its calls are for Python {stored['python']}")
     pass_time(replica)
     assert replica.digest() == stored["later"]

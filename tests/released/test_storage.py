@@ -123,6 +123,7 @@ def test_an_archive_is_read_whole(path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
 def test_an_island_with_a_users_class_continues(folder: Path, name: str, tmp_path: Path) -> None:

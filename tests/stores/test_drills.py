@@ -28,6 +28,7 @@ import pytest
 import paxos_ray
 from tests.stores import drill_server
 from tests.support.backup_files import new_key
+from tests.support.pidfd import pidfd_open, pidfd_send_signal
 from tests.support.soon import SOON_S, attempts
 from tests.support.stores import running_store
 
@@ -64,7 +65,7 @@ class Server:
         with Listener() as listener:
             print(listener.address, file=origin.stdin, flush=True)
             self.connection = listener.accept()
-        self._process = os.pidfd_open(self.connection.recv())
+        self._process = pidfd_open(self.connection.recv())
 
     def send(self, method, *arguments):
         self.connection.send((method, arguments))
@@ -78,7 +79,7 @@ class Server:
 
     def signal(self, number):
         with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self._process, number)
+            pidfd_send_signal(self._process, number)
 
     def wait(self):
         assert select.select([self._process], [], [], 2 * SOON_S)[0], "the server does not exit"

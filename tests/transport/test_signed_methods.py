@@ -20,6 +20,8 @@ from paxos_ray.transport.starter import StarterActor
 def test_no_actor_calls_its_own_signed_methods(actor: type) -> None:
     """Such a call has no signature, so it would always fail."""
     signed = {name for name in vars(actor) if not name.startswith("_")}
-    source = "".join(map(inspect.getsource, actor.__mro__[1:-1]))
-    assert signed
+    members = [member for base in actor.__mro__[1:-1] for member in vars(base).values()]
+    functions = [getattr(member, "fget", member) for member in members]
+    source = "".join(map(inspect.getsource, filter(inspect.isfunction, functions)))
+    assert signed and source
     assert not signed & set(re.findall(r"\bself\.(\w+)", source))

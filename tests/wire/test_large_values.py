@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import sys
 from array import array
 from typing import Any
 
@@ -52,7 +51,7 @@ def test_large_arrays_are_not_copied() -> None:
     found = unpack_value(content)["weights"]
     assert found.flags.aligned
     found[0] = 5  # like any other array
-    assert sys.getrefcount(content) > 2, "the array is a part of it"
+    assert np.shares_memory(found, np.frombuffer(content, np.uint8))
 
 
 def test_equal_values_have_one_content() -> None:

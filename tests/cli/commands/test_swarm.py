@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import errno
 import json
+import multiprocessing
 import os
 import signal
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +32,8 @@ def break_the_core(monkeypatch: pytest.MonkeyPatch) -> None:
         raise AssertionError("planted")
 
     monkeypatch.setattr(Legislator, "confirm", broken)
+    forking = partial(ProcessPoolExecutor, mp_context=multiprocessing.get_context("fork"))
+    monkeypatch.setattr(swarm, "ProcessPoolExecutor", forking)  # so that workers inherit patches
 
 
 def test_seeds_are_read() -> None:

@@ -26,8 +26,9 @@ def test_each_place_has_its_runs_with_their_incidents(tmp_path: Path) -> None:
         assert ask(page, "line", place=0, run=1, track=1, line=2)["call"] == "join"
         assert ask(page, "check", place=1, run=0) == [{"file": "a.jsonl", "line": None}]
         for query in ({}, {"place": 1, "run": 1}, {"place": "first", "run": 0}):
-            with pytest.raises(HTTPError, match="400"):
+            with pytest.raises(HTTPError, match="400") as rejected:
                 ask(page, "run", **query)
+            rejected.value.close()
 
 
 def test_a_location_without_valid_records_is_rejected(tmp_path: Path) -> None:

@@ -79,7 +79,7 @@ def test_a_temporary_database_is_rejected_in_any_spelling(path):
 
 def test_a_deployed_database_opens_by_its_uri_and_with_its_options():
     top = "import pathlib, sqlite3\npath = pathlib.Path(__file__).with_name('data')"
-    opening = "it = sqlite3.connect(f'file:{path}?mode=ro', 1, 0, None, uri=True)"
+    opening = "it = sqlite3.connect(f'file:{path}?mode=ro', isolation_level=None, uri=True)"
     with closing(import_beside(f"{top}\n{opening}", data=b"").it) as connection:
         assert connection.isolation_level is None
         assert connection.execute("PRAGMA database_list").fetchone()[2].endswith("/data")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 import threading
+import warnings
 import weakref
 from array import array
 from dataclasses import dataclass, field
@@ -289,7 +290,8 @@ def test_the_caches_follow_a_function_that_changes_and_do_not_keep_it():
     work = made("def work(): pass")
     before = digest_of_call((work, (), {}), 3, Seen())
     assert target_of(work).blocks
-    work.__code__ = made("async def work(): pass").__code__
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        work.__code__ = made("async def work(): pass").__code__  # as a reloader does
     assert not target_of(work).blocks
     work.__name__ = "other"
     assert target_of(work).name == "other"
