@@ -162,7 +162,7 @@ setup_commands:
   # either differs, even in the patch number, so start a new cluster to change them. Ray's `default`
   # extra is for the launcher and the autoscaler; the package itself does not need it.
   - >-
-    PYTHON=3.11.18 RAY=2.60.0;
+    PYTHON=3.14.8 RAY=2.61.0;
     { test "$(~/venv/bin/python -V 2>&1)" = "Python $PYTHON" ||
     ~/.local/bin/uv venv --clear --python $PYTHON ~/venv; } &&
     ~/.local/bin/uv pip install -p ~/venv/bin/python --reinstall-package paxos-ray

@@ -1,6 +1,6 @@
 # One image for all pods in the example manifests. Build it from the root of this checkout:
 #     docker build -f docs/kuberay.Dockerfile -t registry.example.com/paxos-ray:0.1 .
-FROM rayproject/ray:2.60.0-py311
+FROM rayproject/ray:2.61.0-py314
 
 COPY --chown=ray pyproject.toml README.md LICENSE /tmp/paxos_ray/
 COPY --chown=ray paxos_ray /tmp/paxos_ray/paxos_ray

@@ -12,7 +12,7 @@ kind: RayCluster
 metadata:
   name: paxos-ray
 spec:
-  rayVersion: "2.60.0"
+  rayVersion: "2.61.0"
 
   # Every Ray process requires this token and rejects callers without it.
   authOptions:

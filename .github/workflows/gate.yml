@@ -31,7 +31,7 @@ jobs:
           && '["code"]' || '["code", "platforms"]') }}
     # The gate installs Debian packages and creates network namespaces as root.
     container:
-      image: node:22-bookworm
+      image: node:26-bookworm
       options: --privileged --init --shm-size 4g
     env:
       RAY_USAGE_STATS_ENABLED: "0"
@@ -41,14 +41,15 @@ jobs:
         with:
           fetch-depth: 0 # the tests extract earlier releases from the history
           persist-credentials: false
-      - name: Install Python, and let git read the checkout
-        run: |
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends python3.11-dev python3.11-venv
-          git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2 # for the other Python versions
+      - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install Python, and let git read the checkout
+        run: |
+          micromamba create --quiet --yes --prefix /opt/python --override-channels \
+            --channel conda-forge "python=$(cat .python-version)"
+          echo /opt/python/bin >> "$GITHUB_PATH"
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.half }}
         env:
           NEWEST: ${{ github.event_name != 'push' && github.event_name != 'pull_request' && '1' || '' }}
@@ -70,7 +71,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: Keep Ray from probing cloud metadata addresses
         run: echo '{}' > ~/ray_bootstrap_config.yaml
       - run: python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/paxos-ray demo
