@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextvars
+import itertools
 import logging
 import pickle
 import select
@@ -20,6 +21,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum
+from fractions import Fraction
 from functools import partial
 from io import BytesIO
 from types import FunctionType, ModuleType, coroutine
@@ -44,7 +46,13 @@ from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.lines.connection import RECEIVE_BYTES, LineEnd
 from paxos_ray.machines.operations import may_deploy
 from paxos_ray.machines.pickling import by_value
-from paxos_ray.machines.pickling.by_value import Catalogue, pack, pack_class, pack_function
+from paxos_ray.machines.pickling.by_value import (
+    Catalogue,
+    count_arguments,
+    pack,
+    pack_class,
+    pack_function,
+)
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher, Mismatch
 from paxos_ray.machines.pickling.class_loader import ClassLoader, key_of, load_class
 from paxos_ray.machines.pickling.converted import reduce_converted
@@ -749,3 +757,8 @@ def test_logging_makes_and_formats_records_through_its_classes(monkeypatch, caps
     logging.Logger("without handlers").error("logged")
     assert capsys.readouterr().err == "shown made\n"
     assert logging.Formatter(logging.BASIC_FORMAT)._fmt == logging.BASIC_FORMAT
+
+
+@pytest.mark.parametrize("arguments", [(Fraction(1, 2), 1), (3, Fraction(1, 4))])
+def test_the_arguments_of_any_count_are_found(arguments: tuple[Any, ...]) -> None:
+    assert count_arguments(itertools.count(*arguments)) == arguments

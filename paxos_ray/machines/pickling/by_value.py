@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import gc
 import itertools
 import pickle
 import sys
@@ -615,7 +616,7 @@ def count_arguments(count: itertools.count[Any]) -> tuple[Any, ...]:
     try:
         numbers = ast.literal_eval(f"{str(count).removeprefix('count')[:-1]},)")
     except (SyntaxError, ValueError):  # it counts in fractions, for example
-        numbers = count.__reduce__()[1]  # type: ignore[assignment]
+        numbers = tuple(part for part in gc.get_referents(count) if part is not itertools.count)
     return numbers
 
 
