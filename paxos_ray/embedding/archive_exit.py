@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, TypeVar
 
 from paxos_ray.embedding.running import RunningIsland
@@ -17,6 +17,8 @@ T = TypeVar("T")
 
 TIMEOUT_S = 20.0
 """How long archives may delay their program's exit."""
+
+_LOOP_STOP_S = 1.0
 
 
 class _LateExecutor(ThreadPoolExecutor):
@@ -44,6 +46,23 @@ def keep_stores_usable() -> None:
     if (asyn := sys.modules.get("fsspec.asyn")) is not None:
         with suppress(RuntimeError):  # its loop was never used, and cannot start now
             asyn.get_loop().set_default_executor(_LateExecutor())
+
+
+@contextmanager
+def stores_running() -> Iterator[None]:
+    """Run fsspec's event loop during a `with` block, if fsspec's exit handler has stopped it."""
+    asyn: Any = sys.modules.get("fsspec.asyn")
+    (stopped,) = getattr(asyn, "iothread", [None])
+    with ExitStack() as cleanup:
+        if stopped is not None and not stopped.is_alive():
+            loop = asyn.get_loop()
+            thread = threading.Thread(target=loop.run_forever, name="paxos_ray stores", daemon=True)
+            with suppress(RuntimeError):  # Python 3.12 starts no threads while it exits
+                thread.start()
+                asyn.iothread[0] = thread  # fsspec rejects blocking calls without one
+                cleanup.callback(thread.join, _LOOP_STOP_S)
+                cleanup.callback(loop.call_soon_threadsafe, loop.stop)
+        yield
 
 
 def flush_archives(islands: Sequence[RunningIsland]) -> None:

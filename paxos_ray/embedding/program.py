@@ -207,7 +207,7 @@ def _stop_all() -> None:
     if not live_islands:
         return
     islands = _started_islands()
-    with suppress(KeyboardInterrupt):  # another Ctrl-C
+    with suppress(KeyboardInterrupt), archive_exit.stores_running():  # another Ctrl-C ends it
         finish_running_work()
         deadline = Deadline(EXIT_TIMEOUT_S)
         for island in islands:
