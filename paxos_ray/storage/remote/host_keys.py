@@ -1,10 +1,12 @@
-"""Checks an SFTP server's key against `known_hosts`, which fsspec never reads.
+"""Checks an SFTP server's key against `known_hosts`.
 
-paramiko's own parser ignores wildcards and revoked keys, and fails on lines that OpenSSH accepts.
+fsspec reads that file only from 2027.1 on, and with paramiko's parser. That ignores wildcards and
+revoked keys, and fails on lines that OpenSSH accepts.
 """
 
 from __future__ import annotations
 
+import inspect
 import logging
 import os
 from base64 import b64decode, b64encode
@@ -19,12 +21,13 @@ from typing import Any, NamedTuple
 from fsspec.config import apply_config
 from fsspec.implementations.sftp import SFTPFileSystem
 from fsspec.utils import infer_storage_options
-from paramiko import HostKeys, SSHException, Transport
+from paramiko import HostKeys, MissingHostKeyPolicy, SSHException, Transport
 
 log = logging.getLogger("paxos_ray")
 
 _FILES = "~/.ssh/known_hosts", "/etc/ssh/ssh_known_hosts"
 _SSH_PORT = 22
+_HAS_OWN_CHECK = "known_hosts" in inspect.signature(SFTPFileSystem.__init__).parameters
 
 
 class _KnownKey(NamedTuple):
@@ -39,13 +42,15 @@ class _KnownKey(NamedTuple):
 def checking_options(url: str) -> dict[str, Any]:
     """Return the fsspec options that check the server at this URL before logging in."""
     options = apply_config(SFTPFileSystem, infer_storage_options(url))
-    if "transport_factory" in options:  # the program controls the connection
+    if options.keys() & {"transport_factory", "known_hosts"}:  # the program controls the check
         return {}
     host = options["host"].lower()
     port = int(options.get("port", _SSH_PORT))
-    return {
-        "transport_factory": _TransportFactory(host if port == _SSH_PORT else f"[{host}]:{port}")
-    }
+    server = host if port == _SSH_PORT else f"[{host}]:{port}"
+    checking: dict[str, Any] = {"transport_factory": _TransportFactory(server)}
+    if _HAS_OWN_CHECK and "host_key_policy" not in options:  # turn it off in favor of this one
+        checking |= {"known_hosts": os.devnull, "host_key_policy": MissingHostKeyPolicy}
+    return checking
 
 
 class _TransportFactory(NamedTuple):
