@@ -273,6 +273,7 @@ calls = {
     "attach": lambda: paxos_ray.attach(sys.argv[2]),
     "shutdown": lambda: island.shutdown(),
 }
+import warnings; warnings.filterwarnings("ignore", ".*multi-threaded", DeprecationWarning)
 pid = os.fork()
 if not pid:
     copy = pickle.loads(pickled)

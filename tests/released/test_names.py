@@ -153,6 +153,8 @@ def test_a_host_of_an_earlier_release_loads_the_step_of_a_new_class() -> None:
 @pytest.mark.parametrize("workflow", [USER_WORKFLOW, STORED_JOBS], ids=["contexts", "jobs"])
 def test_a_workflow_has_the_fingerprint_that_it_had(workflow: str) -> None:
     """Otherwise deploying an unchanged class would replace its hosts."""
+    if workflow is STORED_JOBS and sys.version_info >= (3, 14):
+        pytest.skip("the fingerprint of its attrs class varied by process before 0.18")
     fingerprint_of_job = "describe_code(Job, (), {})['fingerprint']"
     source = f"{workflow}\nfrom paxos_ray.durable.deployment import describe_code"
     before = evaluate(BEFORE_THE_MOVE_OF_DURABLE, source, fingerprint_of_job)
