@@ -134,7 +134,7 @@ PARTS = {
         "released/test_auctions.py::test_the_island_resumes_on_ray",
         "released/test_backup.py",
         "released/test_change_to_source.py",
-        "released/test_creations.py",
+        "released/test_creations.py::test_callers_and_hosts_of_earlier_releases_construct_nothing",
         "released/test_durable_upgrade.py",
         "released/test_erasure.py",
         "released/test_gateway_releases.py::test_a_released_gateway_serves_an_island_on_ray",
