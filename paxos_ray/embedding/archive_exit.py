@@ -52,10 +52,11 @@ def keep_stores_usable() -> None:
 def stores_running() -> Iterator[None]:
     """Run fsspec's event loop during a `with` block, if fsspec's exit handler has stopped it."""
     asyn: Any = sys.modules.get("fsspec.asyn")
-    (stopped,) = getattr(asyn, "iothread", [None])
+    (former,) = getattr(asyn, "iothread", [None])
+    loop = None if former is None or former.is_alive() else asyn.get_loop()
     with ExitStack() as cleanup:
-        if stopped is not None and not stopped.is_alive():
-            loop = asyn.get_loop()
+        # A program may close the loop, and one inherited through a fork claims to be running.
+        if loop is not None and not (loop.is_closed() or loop.is_running()):
             thread = threading.Thread(target=loop.run_forever, name="paxos_ray stores", daemon=True)
             with suppress(RuntimeError):  # Python 3.12 starts no threads while it exits
                 thread.start()
