@@ -130,7 +130,7 @@ def _check_address(address: str, timeout_s: float | None) -> bool:
             "the address of a Ray cluster has no user or password: give only what follows the @. "
             "A token belongs in RAY_AUTH_TOKEN, with RAY_AUTH_MODE=token."
         )
-    if re.match(r"[^/]*:\d+[/?#&,]", address):  # not quoted, since a secret may follow
+    if re.match(r"(ray://)?[^/]*:\d+[/?#&,]", address):  # not quoted, since a secret may follow
         raise NoCluster(
             "a Ray cluster's address ends with its port. A gateway's starts with paxos-ray://"
         )

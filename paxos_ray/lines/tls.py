@@ -63,6 +63,14 @@ def file_version(path: str | os.PathLike[str]) -> tuple[int, ...] | None:
     return version if stat.S_ISREG(file.st_mode) else None
 
 
+def _without_secret(path: str) -> str:
+    """Cut a path after its first part that is not a directory, because a secret may follow."""
+    shown = path
+    while (parent := os.path.dirname(shown)) and not os.path.isdir(parent):
+        shown = parent
+    return path if shown == path else f"{shown}/…"
+
+
 class Trust:
     """The authorities that a gateway's client trusts: those in a file, or else the system's."""
 
@@ -83,8 +91,9 @@ class Trust:
                 self._version = version
             except OSError as error:
                 if self._context is None:
+                    path = _without_secret(self._authority)
                     raise InvalidArgument(
-                        f"the certificates in {self._authority} cannot be read: {error.strerror}"
+                        f"the certificates in {path} cannot be read: {error.strerror}"
                     ) from None
         return self._context
 

@@ -153,10 +153,11 @@ def test_a_head_with_tls_may_hang_up(until_ray, silent_address, monkeypatch):
 
 
 @pytest.mark.parametrize("rest", ["?ca=hidden", ",127.0.0.1:2", "#hidden", "/hidden"])
-def test_a_url_without_the_scheme(without_ray, monkeypatch, rest):
+@pytest.mark.parametrize("scheme", ["", "ray://"])
+def test_a_url_without_the_scheme(without_ray, monkeypatch, scheme, rest):
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_: pytest.fail("looked up"))
     with pytest.raises(paxos_ray.NoCluster, match="starts with paxos-ray://") as raised:
-        call(f"127.0.0.1:1{rest}")
+        call(f"{scheme}127.0.0.1:1{rest}")
     assert "hidden" not in str(raised.value)
 
 
@@ -207,6 +208,14 @@ def test_certificates(served, tmp_path, monkeypatch):
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest: resolve("127.0.0.1", *rest))
     with pytest.raises(paxos_ray.NotAdmitted, match="Hostname mismatch"):
         call(f"paxos-ray://shop.invalid:{served.gateway.port}?{option}")
+
+
+@pytest.mark.parametrize("rest", ["hidden", "hidden/hidden"])
+def test_what_follows_a_missing_authority_file_is_not_quoted(served, tmp_path, rest):
+    url = served.gateway.url.partition("?")[0]
+    with pytest.raises(paxos_ray.InvalidArgument, match=r"missing\.pem/… cannot be read") as raised:
+        call(f"{url}?ca={tmp_path}/missing.pem/{rest}")
+    assert "hidden" not in str(raised.value)
 
 
 def test_handles_work_once_the_mistake_is_fixed(served, tmp_path, monkeypatch):
