@@ -27,6 +27,7 @@ from paxos_ray.machines.pickling import user_modules
 from paxos_ray.machines.pickling.other_pythons import other_pythons
 from tests.support import gate_parts, quick_suite
 from tests.support.bytecode import compile_share
+from tests.support.early_failures import EarlyFailures
 from tests.support.installed import SITE, Installed
 from tests.support.lean_ray import lean_ray
 from tests.support.logged_errors import STARTUP, ErrorLog, describe
@@ -160,6 +161,9 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 def pytest_configure(config: pytest.Config) -> None:
     """Include slow tests for files named on the command line, and make Ctrl-C work."""
     config.pluginmanager.import_plugin("tests.support.crash_stacks")
+    # Remove the variable, because some tests run pytest and expect it to fail.
+    if failures_file := os.environ.pop("PAXOS_RAY_TEST_FAILURES", None):
+        config.pluginmanager.register(EarlyFailures(failures_file))
     if config.getoption("embedded"):
         config.pluginmanager.import_plugin("tests.support.embedded")
     if config.getoption("jitter") is not None:
