@@ -101,6 +101,7 @@ def stay_connected(address: str, timeout_s: float | None = None) -> None:
 
     `timeout_s` limits the wait for the server's first response.
     """
+    address = _without_query(address)
     # Outside the lock, so that each thread waits only for its own timeout.
     port_open = ray.is_initialized() or _check_address(address, timeout_s)
     with _connecting:
@@ -120,7 +121,14 @@ def embedded() -> AbstractContextManager[Cluster]:
 
 
 def _connect(address: str) -> None:
+    address = _without_query(address)
     _init_ray(address, _check_address(address, None))
+
+
+def _without_query(address: str) -> str:
+    """Remove a `ray://` address's query or fragment, which gRPC ignores but errors would quote."""
+    match = re.match(r"(ray://[^/?#]*:\d+)[?#]", address)
+    return match[1] if match else address
 
 
 def _check_address(address: str, timeout_s: float | None) -> bool:

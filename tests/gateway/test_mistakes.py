@@ -152,8 +152,27 @@ def test_a_head_with_tls_may_hang_up(until_ray, silent_address, monkeypatch):
         call(silent_address, timeout_s=0)
 
 
-@pytest.mark.parametrize("rest", ["?ca=hidden", ",127.0.0.1:2", "#hidden", "/hidden"])
-@pytest.mark.parametrize("scheme", ["", "ray://"])
+@pytest.mark.parametrize("rest", ["?hidden", "#hidden"])
+@pytest.mark.parametrize("connect", [call, lambda url: ray_cluster.connected(url).__enter__()])
+def test_ray_client_gets_its_address_without_a_query_or_fragment(monkeypatch, connect, rest):
+    monkeypatch.setattr("ray.is_initialized", lambda: False)
+    monkeypatch.setattr("ray.init", init := Mock(side_effect=ConnectionError("timeout")))
+    with (
+        server_that_sends(b"\0\0\0\4\0\0\0\0\0") as port,
+        pytest.raises(paxos_ray.NoCluster) as raised,
+    ):
+        connect(f"ray://127.0.0.1:{port}{rest}")
+    assert [made.args for made in init.call_args_list] == [(f"ray://127.0.0.1:{port}",)]
+    assert "hidden" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("scheme", "rest"),
+    [
+        *(("", rest) for rest in ("?ca=hidden", ",127.0.0.1:2", "#hidden", "/hidden")),
+        *(("ray://", rest) for rest in (",127.0.0.1:2", "&hidden", "/hidden")),
+    ],
+)
 def test_a_url_without_the_scheme(without_ray, monkeypatch, scheme, rest):
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_: pytest.fail("looked up"))
     with pytest.raises(paxos_ray.NoCluster, match="starts with paxos-ray://") as raised:
