@@ -1,7 +1,5 @@
 """Run a benchmark and print its results next to their targets."""
 
-from __future__ import annotations
-
 import sys
 from json import loads
 from pathlib import Path

@@ -3,8 +3,6 @@
 Part of `python -m benchmarks actors`.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from secrets import token_hex

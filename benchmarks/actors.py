@@ -1,7 +1,5 @@
 """Benchmarks durable actors against a plain Ray actor or another baseline in the same run."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import signal

@@ -4,15 +4,13 @@ Measures an interactive run during another tenant's backlog, the store's admissi
 tenants, and limit utilization.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from itertools import count
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Any, ParamSpec, cast
+from typing import Any, cast
 
 import ray
 from rich.console import Console
@@ -33,8 +31,6 @@ from paxos_ray.machines.actors.schema.rows import SlotCommit, plain_row
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, RUNNING, RunRow
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.operations import Operation
-
-P = ParamSpec("P")
 
 STEPS = 3
 STEP_S = 0.2
@@ -173,7 +169,7 @@ class _Store:
         commit = plain_row(SlotCommit(0, 1, next(self._commits)))
         self._change(Store.commit_turns, "h-1", [commit], runs=[row])
 
-    def _change(
+    def _change[**P](
         self, method: ChangeMethod[P, object], /, *args: P.args, **kwargs: P.kwargs
     ) -> None:
         self._apply(change_of("agents", method, *args, **kwargs))

@@ -1,7 +1,5 @@
 """Measures the archive's lag under load and its request rate, using a local S3 server."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ client. Each call's result reference is passed to the next call, so the coordina
 the last one. All arguments are bytes, which Ray forwards without deserializing.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from typing import Any

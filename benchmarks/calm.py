@@ -3,8 +3,6 @@
 The possible triggers are a busy machine and a long-running method.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

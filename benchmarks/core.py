@@ -3,8 +3,6 @@
 Changes to the core show up here first.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -5,8 +5,6 @@ that log to a replica with a real state file, including its checkpoints. See `co
 callgrind counts.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import pickle

@@ -4,8 +4,6 @@ Callgrind dumps its count whenever `MARK` is called. The program prints which co
 belongs to.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -1,7 +1,5 @@
 """Benchmarks replicated counters on Ray against baselines from the same run."""
 
-from __future__ import annotations
-
 import io
 import logging
 import os

@@ -4,8 +4,6 @@ Prometheus scrapes the metrics as it would in production, and evaluates the quer
 file.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

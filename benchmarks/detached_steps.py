@@ -1,7 +1,5 @@
 """Measures the cost of detached steps, and how host failures and deployments affect them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -4,8 +4,6 @@ The nodes are network namespaces on this machine (`tests.cluster`). A client on 
 sequential increments. The pause is the longest that any of them waits after the fault.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Compares a gateway's client, over TLS on loopback, with a client on a node or of a folder."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Usage: `python -m benchmarks.growth ENTRIES`.
 """
 
-from __future__ import annotations
-
 import json
 import resource
 import sys

@@ -1,7 +1,5 @@
 """Benchmarks the HTTP router in its own uvicorn process, with an island on a local Ray."""
 
-from __future__ import annotations
-
 import re
 import resource
 import socket

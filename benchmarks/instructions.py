@@ -4,8 +4,6 @@ Instruction counts reveal gains that timing noise would hide. `counted_steps` an
 the programs that run under valgrind's callgrind.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

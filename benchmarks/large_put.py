@@ -1,7 +1,5 @@
 """Compares storing a large value on an island with writing and syncing one file per voter."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

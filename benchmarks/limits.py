@@ -1,7 +1,5 @@
 """Measures the accuracy, utilization and overhead of limits on runs and steps."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -4,8 +4,6 @@
 mixes of calls and shares of unknown outcomes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from heapq import heappop, heappush

@@ -9,8 +9,6 @@ Both run in turn on the same five nodes (`tests.cluster`), with their default se
   replica's node has a writer.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

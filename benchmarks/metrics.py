@@ -1,7 +1,5 @@
 """Measures the effect of metrics on maximum write throughput."""
 
-from __future__ import annotations
-
 import os
 from statistics import median
 

@@ -4,8 +4,6 @@ The nodes are network namespaces on this machine (`tests.cluster`), with Ray's d
 checks. Every fault gets a new island, under the load in `tests.cluster.traffic`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import defaultdict

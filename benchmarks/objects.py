@@ -5,8 +5,6 @@ how long a citizen blocks while sending a 100 MB snapshot, and scaling up an isl
 an object.
 """
 
-from __future__ import annotations
-
 import gc
 import threading
 from statistics import median

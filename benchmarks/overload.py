@@ -8,8 +8,6 @@ The log stream buffer must be full before memory is compared, or filling it woul
 one-minute run therefore uses a small buffer, and a longer run can use the default.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading
@@ -122,7 +120,7 @@ class Watch:
         for name, pid in list(self.pids.items()):
             try:
                 rss, shared = _memory_mib(pid)
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 del self.pids[name]
             else:
                 self.memory.setdefault(name, []).append((at_s, rss))

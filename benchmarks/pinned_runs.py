@@ -1,7 +1,5 @@
 """Benchmarks runs that are pinned to earlier code, across many releases on a local Ray."""
 
-from __future__ import annotations
-
 import pickle
 from statistics import median
 from time import perf_counter, sleep

@@ -1,7 +1,5 @@
 """Compares the queue with Python's queues and its index with a scan, and times its counter."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An island of Legislators in one process, without a network."""
 
-from __future__ import annotations
-
 from paxos_ray.core import Citizen, Legislator, Position
 
 REPUBLIC = "benchmark"

@@ -6,8 +6,6 @@ citizen for 1 ms without using CPU. It simulates an expensive query on a machine
 citizen, and shows how reads are distributed.
 """
 
-from __future__ import annotations
-
 import time
 import warnings
 from collections import deque

@@ -1,7 +1,5 @@
 """Compares the latency of `Run.ask` with the time from a signal to the resulting output."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from statistics import median

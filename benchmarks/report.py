@@ -1,7 +1,5 @@
 """Benchmark results and their targets, printed as a table or written as JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Compares large values in workflows with a large map and with small values."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -4,8 +4,6 @@ Measures how long scaling takes, the cost of commits at each size, and how long 
 the leader is removed.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

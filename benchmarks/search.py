@@ -6,8 +6,6 @@ is timed on a replica that has just opened the file, so its row cache is empty. 
 the operating system's page cache.
 """
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 from random import Random

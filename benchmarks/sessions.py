@@ -1,7 +1,5 @@
 """Measures the cost of clients that use a session once and never close it, without Ray."""
 
-from __future__ import annotations
-
 import gc
 import os
 import tracemalloc

@@ -3,8 +3,6 @@
 Each replica runs in its own network namespace (`tests.cluster`) and syncs to disk.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress

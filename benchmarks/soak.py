@@ -4,8 +4,6 @@ The state keeps its size, so a citizen should grow only until its log stream buf
 citizens inherit the environment, including allocator settings such as `MALLOC_ARENA_MAX`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from itertools import count

@@ -1,7 +1,5 @@
 """Compares deploying a many-module application from source and by value, on a local Ray."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Measures how fast a replica applies operations to small and large standard objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import count
 from random import Random

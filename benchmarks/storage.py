@@ -3,8 +3,6 @@
 All comparisons are made within one run.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 The nodes are network namespaces on this machine (`tests.cluster`), with a delay between them.
 """
 
-from __future__ import annotations
-
 import time
 from statistics import median
 

@@ -4,8 +4,6 @@ DBOS starts its runs in a `start_workflow` loop, which blocks until each run is 
 runs are started both with the blocking `start` and with the nonblocking `remote`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

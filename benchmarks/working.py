@@ -3,8 +3,6 @@
 Both sides of each comparison come from the same run.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -27,7 +27,7 @@ def tenant_of(key: str) -> str:
     return tenant
 
 
-def account(key: str) -> "paxos_ray.ActorHandle[Account]":
+def account(key: str) -> paxos_ray.ActorHandle[Account]:
     """Return a handle for an account on its tenant's island."""
     return paxos_ray.attach(ISLAND_OF[tenant_of(key)]).actors("accounts")[key]
 

@@ -3,8 +3,6 @@
 python examples/follow_the_log.py
 """
 
-from __future__ import annotations
-
 import threading
 
 import ray

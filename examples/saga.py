@@ -52,7 +52,7 @@ class Trip:
             context.emit("please pay")
             async with asyncio.timeout(86_400):
                 return f"paid by {await context.receive('payment')}"
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             for booking in reversed(bookings):
                 await step.options(undo=True)(cancel, booking)
             raise

@@ -82,7 +82,7 @@ def get(path: str) -> bytes:
         try:
             with urlopen(f"http://127.0.0.1:{port}{path}", timeout=30) as answer:
                 return bytes(answer.read())
-        except (URLError, OSError):
+        except URLError, OSError:
             pass
 
 

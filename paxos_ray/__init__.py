@@ -12,8 +12,6 @@ visits.value()
 PYTEST_DONT_REWRITE
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING

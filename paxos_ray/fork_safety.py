@@ -10,8 +10,6 @@ A child gets new locks instead of having the old ones released. Only the owner c
 release the lock that it took.
 """
 
-from __future__ import annotations
-
 import logging  # noqa: F401 - its hook must take its lock after ours have waited for other threads
 import os
 import threading
@@ -19,9 +17,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 Hook = Callable[[], object]
 
 
@@ -61,7 +58,7 @@ def on_fork(
             hooks[step].append(hook)
 
 
-def module_lock(namespace: dict[str, Any], name: str, create: Callable[[], T]) -> T:
+def module_lock[T](namespace: dict[str, Any], name: str, create: Callable[[], T]) -> T:
     """Return a lock for the variable `name`, which a forked child replaces with a new one.
 
     Write `_lock = module_lock(globals(), "_lock", threading.Lock)`. Take the lock in a `with`
@@ -74,7 +71,7 @@ def module_lock(namespace: dict[str, Any], name: str, create: Callable[[], T]) -
     return create()
 
 
-def renew_property_locks(cls: type[T]) -> type[T]:
+def renew_property_locks[T](cls: type[T]) -> type[T]:
     """Decorate a class so that a forked child replaces the locks of its cached properties.
 
     In Python 3.11, each `cached_property` has one lock for all instances.

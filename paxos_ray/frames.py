@@ -1,7 +1,5 @@
 """Profiles code and reads other threads' stacks in ways that do not crash Python 3.11."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

@@ -8,8 +8,6 @@ tests/test_exports.py checks that the two agree.
 Type checkers never see the package's `__getattr__`, so they report misspelled names.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from importlib import import_module

@@ -8,8 +8,6 @@ This module has no top-level imports from the package, because a child process r
 importing the package.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 import sys

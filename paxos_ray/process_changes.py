@@ -4,8 +4,6 @@ Code that relies on the patches takes a `Hold`. A test island keeps its hold unt
 host keeps it forever. The patches are undone when the last hold is released.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The `paxos_island` fixture, which pytest discovers when this package is installed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ away. Test islands, clients and hosts therefore read this clock instead. User co
 the frozen time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

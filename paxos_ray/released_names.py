@@ -9,8 +9,6 @@ Each name in the table therefore remains importable from its released module, wh
 also be able to read new pickles, the current module calls `keep_names`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from importlib import import_module

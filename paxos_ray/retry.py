@@ -1,16 +1,12 @@
 """Retry utilities: exponential backoff, deadlines and background tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray import real_time
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -73,7 +69,7 @@ class Deadline:
         return None if self.at == math.inf else self.left_s()
 
 
-async def within(work: Awaitable[T], limit_s: float | None) -> T:
+async def within[T](work: Awaitable[T], limit_s: float | None) -> T:
     """Await `work`, or cancel it and raise `TimeoutError` after `limit_s` seconds.
 
     On Python 3.11, `asyncio.wait_for` ignores a cancellation that arrives as its work finishes, so
@@ -83,7 +79,7 @@ async def within(work: Awaitable[T], limit_s: float | None) -> T:
         return await work
 
 
-def spawn(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def spawn[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Run `work` as a background task on the running event loop.
 
     Holds a reference to the task until it finishes, and logs any exception.

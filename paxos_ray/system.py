@@ -9,8 +9,6 @@ from the package, because `start_watcher` also runs it as a standalone program. 
 must stay here, because other releases run it by name as a Ray task.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal
@@ -258,7 +256,7 @@ def _read_proc(pid: int, name: str) -> str:
     """Read a process's file in /proc, or return "" if the process has exited."""
     try:
         return os.fsdecode((PROC / str(pid) / name).read_bytes())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 
@@ -413,7 +411,7 @@ def _can_set_limit() -> bool:
     try:
         limits = resource.getrlimit(_RLIMIT_LOCKS)
         resource.setrlimit(_RLIMIT_LOCKS, limits)
-    except (ValueError, OSError):
+    except ValueError, OSError:
         return False
     return limits[1] == resource.RLIM_INFINITY
 

@@ -1,7 +1,5 @@
 """Operations on files and sockets that differ between operating systems. See `system`."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

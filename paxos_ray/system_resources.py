@@ -1,7 +1,5 @@
 """Measures and tunes this process's CPU and memory use on each operating system. See `system`."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -4,8 +4,6 @@ Plain `pytest` runs the quick suite (`support/quick_suite.py`) in several proces
 same process share a Ray instance, because it takes seconds to start.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -4,8 +4,6 @@ The manual's examples must pass, and every `ignore` in the `MISTAKES` files must
 page's examples form one module that preserves the page's line numbers.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Mistakes that an editor must flag. Read only by pyright, which reports unused `ignore`s."""
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 import ray

@@ -1,7 +1,5 @@
 """Extracts the documentation's Python examples and checks their output."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

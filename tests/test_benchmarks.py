@@ -1,7 +1,5 @@
 """The benchmarks run, and write their figures to a file."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """cluster.yaml is a valid configuration for `ray up`, and uses token authentication."""
 
-from __future__ import annotations
-
 import copy
 import re
 import subprocess

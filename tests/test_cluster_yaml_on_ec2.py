@@ -1,8 +1,6 @@
 """What Ray's real AWS provider does to the machines of cluster.yaml. moto simulates EC2 in this
 process, and no request leaves it."""
 
-from __future__ import annotations
-
 import copy
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The links, files, modules and tests that the documentation names exist."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import tomllib

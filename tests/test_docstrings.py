@@ -1,7 +1,5 @@
 """Docstrings can be read alone, as an editor shows them, and their examples run."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from unittest import mock

@@ -1,7 +1,5 @@
 """The examples print what they should, each in a separate process, as users run them."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

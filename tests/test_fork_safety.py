@@ -1,7 +1,5 @@
 """A forked child gets free locks and no half-made changes, and runs its hooks in one order."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The steps of the gate together run all slow tests."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 

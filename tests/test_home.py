@@ -1,8 +1,6 @@
 """Ray is started only with a home directory in which it does not ask the metadata addresses of
 clouds. No test here starts Ray with another home."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

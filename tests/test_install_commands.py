@@ -1,8 +1,6 @@
 """The package is not on PyPI, so a command that installs it by its name could get a stranger's.
 Messages name the libraries of an extra instead."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import shlex

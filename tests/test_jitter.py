@@ -1,7 +1,5 @@
 """`--jitter` pauses every process of a test, in a sequence that its seed determines."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -5,8 +5,6 @@ and that it has the right type. Ray's own code checks that the autoscaler can re
 `tests/kubernetes` checks how Kubernetes admits, places and evicts the pods.
 """
 
-from __future__ import annotations
-
 import copy
 import os
 import re

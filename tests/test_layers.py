@@ -1,8 +1,6 @@
 """Each layer imports only lower ones, there are no import cycles, and only some layers use Ray.
 No test file is imported."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess
@@ -57,9 +55,10 @@ PUBLIC |= {"paxos_ray.machines.values.reprs"}
 PUBLIC |= {"paxos_ray.machines.actors.schema.step_phases"}
 # The extras import the public API. Only the router follows a group by its names.
 FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.remote_clients.named_groups"}
-# Any layer may have a module-level lock.
-PUBLIC |= {"paxos_ray.fork_safety"}
-FOR_EXTRAS |= {"paxos_ray.fork_safety"}
+# Any layer may have a module-level lock, or read a signature.
+FOR_ALL = {"paxos_ray.fork_safety", "paxos_ray.machines.pickling.annotations"}
+PUBLIC |= FOR_ALL
+FOR_EXTRAS |= FOR_ALL
 
 # The subpackages of a layer, from the lowest up. One may import those before it.
 SUBPACKAGES = {

@@ -1,7 +1,5 @@
 """An error that a process logs fails its test or tour, unless it was declared."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Users' text in a log cannot command a terminal, or pass for another record."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray import context, replicated, testing

@@ -1,7 +1,5 @@
 """A process keeps its release of the package when another one is installed in its place."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

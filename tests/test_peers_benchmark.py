@@ -1,7 +1,5 @@
 """How the comparison with other systems evaluates its measurements. None of them is needed."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 from xml.etree import ElementTree

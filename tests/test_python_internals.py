@@ -5,8 +5,6 @@ Most tests go through the package's own code, which would often not fail if such
 would only find nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextvars

@@ -1,7 +1,5 @@
 """The `diverted_notices` fixture keeps Ray's notices out of the output that tests compare."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The program in the guide to Ray work that starts its own Ray, and kills a host."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

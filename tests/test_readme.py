@@ -1,7 +1,5 @@
 """The programs in README run unchanged. Its commands and links are correct."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

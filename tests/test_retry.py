@@ -1,7 +1,5 @@
 """Back-offs, deadlines and background tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

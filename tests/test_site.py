@@ -3,8 +3,6 @@
 `.ci/run` also checks that the site can be built without warnings.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import uuid

@@ -1,7 +1,5 @@
 """The `system` modules on Linux and with Linux hidden, and that no others depend on Linux."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pickle

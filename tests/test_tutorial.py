@@ -1,7 +1,5 @@
 """The commands of the tutorial work on a real Ray, and print what their comments say."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

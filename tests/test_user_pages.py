@@ -1,7 +1,5 @@
 """The pages for users: each Python example is run, and prints what its comments say."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect

@@ -1,7 +1,5 @@
 """Alternates between the releases, so that the machine's noise affects both."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from statistics import median

@@ -5,8 +5,6 @@ A line is empty or contains a public key. Runs with either release.
 
 # ruff: noqa: T201 - the benchmark reads this output
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

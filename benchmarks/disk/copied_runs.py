@@ -8,8 +8,6 @@ This module also runs with release 0.13, which has no typed store calls, so comm
 release's format.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from secrets import token_hex
 from time import sleep

@@ -3,8 +3,6 @@
 An island is measured at a tenth of its size and again at full size.
 """
 
-from __future__ import annotations
-
 import shutil
 import warnings
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The island under test and its timed operations."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Measures the maximum latency of a second client that keeps incrementing a counter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from operator import eq

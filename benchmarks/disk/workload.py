@@ -1,7 +1,5 @@
 """The runs and collections that fill the island, with random keys and incompressible values."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Compares an embedded island's clients with its worker and with DBOS processes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Benchmarks an embedded island, alternating between the two sides of each ratio."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Starts one of the two programs, and calls its functions."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

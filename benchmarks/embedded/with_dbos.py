@@ -5,8 +5,6 @@ With these settings, DBOS opens no ports and sends no data.
 
 # ruff: noqa: T201 - the benchmark reads its output
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib import import_module

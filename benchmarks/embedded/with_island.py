@@ -5,8 +5,6 @@ Runs as the worker for the folder in its first argument, or as a client if the s
 
 # ruff: noqa: T201 - the benchmark reads its output
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -4,8 +4,6 @@ Only one system runs at a time, so the whole machine's CPU time can be attribute
 alternates between rounds, so that machine noise affects all of them.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 DBOS leaves retention to a separate service, so a thread deletes the old workflows here.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The interface that every measured system offers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from time import perf_counter

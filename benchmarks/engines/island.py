@@ -1,7 +1,5 @@
 """A stored island on a new local Ray instance, with a new actor for each run."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from pathlib import Path

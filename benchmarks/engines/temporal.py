@@ -4,8 +4,6 @@ The server listens on loopback. Its web UI and its online version check are disa
 write-ahead log and syncs every commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from contextlib import AsyncExitStack, ExitStack

@@ -3,8 +3,6 @@
 Each measurement is a new program with its own Ray instance.
 """
 
-from __future__ import annotations
-
 import compileall
 import json
 from collections import defaultdict

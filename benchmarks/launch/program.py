@@ -4,8 +4,6 @@ Prints its timings in seconds, as JSON. The arguments are the wall-clock time at
 started and, optionally, the island's `storage`.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -1,7 +1,5 @@
 """The calls that the benchmark times. These functions run in a client on the test cluster."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ The three replicas and the client each have a network namespace (`tests.cluster`
 is on the leader's node, and the actors' host on another. etcd's client calls its leader directly.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 The chart has its own background, because the surrounding page may be light or dark.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from html import escape
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Their order alternates between rounds, so that machine noise affects all of them.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """DBOS with its default in-process SQLite. By default, it opens no ports and sends no data."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from importlib import import_module
 from importlib.metadata import version

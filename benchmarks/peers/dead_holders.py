@@ -3,8 +3,6 @@
 Each fault comes right after the grant, when the whole lease is left.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -4,8 +4,6 @@ The only message that a write needs is encoded by hand, so `grpcio` is enough. A
 would make the same calls. Connections go to the leader, which saves a hop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
@@ -156,7 +154,7 @@ def _status(host: str, port: int) -> dict[str, Any]:
         connection.request("POST", "/v3/maintenance/status", "{}")
         status: dict[str, Any] = json.load(connection.getresponse())
         return status
-    except (OSError, HTTPException, ValueError):
+    except OSError, HTTPException, ValueError:
         return {}
     finally:
         connection.close()

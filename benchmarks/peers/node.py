@@ -5,8 +5,6 @@ addresses. Each input line is a JSON list of a `Node` method name and its argume
 prints each result on a line, and exits at the end of its input.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor

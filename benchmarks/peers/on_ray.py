@@ -1,7 +1,5 @@
 """The systems on Ray: a three-citizen island's counter and durable actor, and a plain actor."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from pathlib import Path

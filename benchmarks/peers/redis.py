@@ -1,7 +1,5 @@
 """Redis: a primary and one replica. Each write waits until the replica has received it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial

@@ -1,7 +1,5 @@
 """PySyncObj: three nodes, each a process that keeps the counter and can write to it."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import ExitStack

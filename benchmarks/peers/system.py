@@ -1,7 +1,5 @@
 """The interface of the compared systems, and helpers for timing their writes."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket
@@ -12,12 +10,10 @@ from contextlib import ExitStack
 from importlib.util import find_spec
 from pathlib import Path
 from time import monotonic, perf_counter, sleep
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 HOST = "127.0.0.1"
 PATIENCE_S = 60.0  # how long to wait for a server or a response
-
-Found = TypeVar("Found")
 
 
 class System(ABC):
@@ -105,7 +101,7 @@ class Server:
         return RuntimeError(f"{' '.join(self.command)} failed:\n{output}")
 
 
-def wait_for(find: Callable[[], Found | None], servers: Sequence[Server]) -> Found:
+def wait_for[Found](find: Callable[[], Found | None], servers: Sequence[Server]) -> Found:
     """Poll `find` until it returns a value. Raises `RuntimeError` if a server exits first."""
     deadline = monotonic() + PATIENCE_S
     while (found := find()) is None:

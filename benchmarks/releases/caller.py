@@ -6,8 +6,6 @@ median latency in ms. For `PIPELINED`, it prints the result of `_pipelined`, and
 island's `storage`.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 from importlib import import_module

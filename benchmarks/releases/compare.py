@@ -3,8 +3,6 @@
 A plain Ray call is the same in every release, so its ratios show the remaining noise.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import defaultdict

@@ -5,8 +5,6 @@ a number of runs. The process prints each result as a line of JSON, and exits at
 input.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

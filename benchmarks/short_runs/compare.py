@@ -1,7 +1,5 @@
 """Alternates between the systems, so that machine noise affects all of them."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import defaultdict

@@ -3,8 +3,6 @@
 DBOS opens no ports, and sends no data without a Conductor key.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Replays a citizen's work on a copy of its state file, without consensus or other processes."""
 
-from __future__ import annotations
-
 import gc
 import pickle
 import shutil

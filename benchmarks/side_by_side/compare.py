@@ -1,7 +1,5 @@
 """Alternates between the releases in each part, so that machine noise affects all of them."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from contextlib import ExitStack

@@ -5,8 +5,6 @@ each turn. Each input line starts a turn. The process prints the turn's results 
 if no turns remain. Everything that this module imports must also work with release 0.13.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ Measures another client's latency and each citizen's memory while citizens are r
 object is read, audited and deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass

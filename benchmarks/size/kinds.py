@@ -3,8 +3,6 @@
 Each can be filled, read, emptied and made to reject a call.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol

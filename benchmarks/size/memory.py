@@ -1,7 +1,5 @@
 """Samples the memory of citizens and their child processes, and the machine's free memory."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -90,7 +88,7 @@ def shared_mib(pid: int) -> float:
 def _status_mib(pid: int, name: str) -> float:
     try:
         return _field_mib(f"/proc/{pid}/status", name)
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return 0.0
 
 

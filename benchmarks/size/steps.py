@@ -3,8 +3,6 @@
 Each step returns when it is done, and raises an error if the island misbehaves.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable
@@ -158,7 +156,7 @@ def _await_refusals(calls: list[paxos_ray.Response[Any]], limit_s: float) -> Non
     for call in calls:
         try:
             call.result(limit_s)
-        except (ValueError, paxos_ray.WrongValue, paxos_ray.NotHeld):
+        except ValueError, paxos_ray.WrongValue, paxos_ray.NotHeld:
             continue
         raise Wrong("the call was not rejected")
 

@@ -1,7 +1,5 @@
 """The results for large objects, as a table and as figures."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from rich.box import SIMPLE_HEAD

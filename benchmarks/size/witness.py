@@ -4,8 +4,6 @@ One client increments a counter continuously and measures its latency. Another f
 records the governments.
 """
 
-from __future__ import annotations
-
 import threading
 from itertools import pairwise
 from time import perf_counter, sleep

@@ -6,8 +6,6 @@ receives, or from `Value.remote`. If a handle sets `machine = Machine`, the mach
 appended to the handle's.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import griffe
@@ -70,7 +68,7 @@ def _method(member: Any, modules: Any) -> griffe.Function | None:
     try:
         function = modules[source]
         function = function.final_target if function.is_alias else function
-    except (KeyError, griffe.GriffeError):
+    except KeyError, griffe.GriffeError:
         return None
     if not isinstance(function, griffe.Function) or not isinstance(function.parent, griffe.Class):
         return None

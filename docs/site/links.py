@@ -3,8 +3,6 @@
 This puts the README and the examples on the site, while the same links still work in a checkout.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -3,8 +3,6 @@
 A member is silently omitted if a `members` list leaves it out or the source hides it.
 """
 
-from __future__ import annotations
-
 import dis
 import inspect
 import logging

@@ -4,8 +4,6 @@ A model request's step emits the response as it arrives, unless a check must acc
 run in the workflow method, which then replaces the step's output if it is wrong or missing.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator

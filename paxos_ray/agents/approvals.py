@@ -1,7 +1,5 @@
 """Lets an agent wait for approvals and Pydantic AI external events, using signals."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Runs Pydantic AI's model requests, tools and capability operations as steps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext

@@ -2,8 +2,6 @@
 
 # ruff: noqa: D102 - the library documents its hooks
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Mapping
 from copy import copy
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Pydantic AI does not expose this, so anything uncertain is treated as a check.
 """
 
-from __future__ import annotations
-
 from ast import literal_eval
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -89,7 +87,7 @@ def hooks_of(capability: AbstractCapability[Any]) -> set[str]:
             hooks.update(
                 literal_eval(capabilities.Hooks.__repr__(capability).removeprefix("Hooks"))
             )
-        except (SyntaxError, TypeError, ValueError):
+        except SyntaxError, TypeError, ValueError:
             hooks.update(_HOOKS)
     return hooks & _HOOKS
 

@@ -4,8 +4,6 @@ An agent cannot be pickled, so Pydantic AI's part of the call stays in the workf
 function and its arguments are sent to the step's process.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable
 from copy import copy

@@ -4,8 +4,6 @@ Otherwise, Pydantic AI would build a model and a new HTTP client for each reques
 event loop that all of a host's steps share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

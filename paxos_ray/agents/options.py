@@ -1,23 +1,21 @@
 """Options for an agent's steps, including which errors are retried."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from inspect import signature
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from pydantic_ai import exceptions
 from pydantic_ai.capabilities.retry_on_model_errors import TRANSIENT_MODEL_ERRORS
 from pydantic_ai.durable_exec import is_non_retryable
 
 import paxos_ray
+from paxos_ray.machines.pickling.annotations import signature_of
 
-Options: TypeAlias = Mapping[str, Any]
+type Options = Mapping[str, Any]
 """Arguments of `step.options`."""
 
 METADATA_KEY: Final = "paxos_ray"
 
-_FOR_TOOLS: Final = {*signature(paxos_ray.step.options).parameters} - {
+_FOR_TOOLS: Final = {*signature_of(paxos_ray.step.options).parameters} - {
     "key",
     "name",
     "by_reference",

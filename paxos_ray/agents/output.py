@@ -1,7 +1,5 @@
 """Turns an agent's events into the output of its run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, Iterable, Iterator
 from contextlib import contextmanager, suppress

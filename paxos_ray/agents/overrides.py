@@ -6,8 +6,6 @@ find them in a worker. Here, a step runs in the same process as its workflow met
 
 # ruff: noqa: D102 - the library documents its hooks
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Splits a model's response into human-readable text and structured-output JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

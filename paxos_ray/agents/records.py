@@ -6,8 +6,6 @@ Replay uses a pickle only if its value still serializes to the recorded JSON, so
 sees the same input.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import pickle
@@ -21,7 +19,7 @@ from functools import reduce
 from importlib import import_module
 from io import BytesIO
 from operator import getitem
-from typing import Any, Final, NotRequired, TypeAlias, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from pydantic import BaseModel, ConfigDict, Secret, SecretBytes, SecretStr, TypeAdapter
 from pydantic_ai import BinaryContent
@@ -39,10 +37,10 @@ _ATOMS: Final = frozenset((str, int, bool, type(None)))
 _VERSION_PACKAGE: Final = re.compile(r"^_paxos_ray_\w+\.")
 """The prefix of an earlier version's modules. Imports find them without it."""
 
-Path: TypeAlias = tuple[str | int, ...]
+type Path = tuple[str | int, ...]
 """The fields, keys and indexes that lead from a result to one of its parts."""
 
-ClassRow: TypeAlias = tuple[type | tuple[str, str], list[str]]
+type ClassRow = tuple[type | tuple[str, str], list[str]]
 """A class (or its module and name, if importable) and its field names."""
 
 

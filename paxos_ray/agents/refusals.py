@@ -1,7 +1,5 @@
 """Rejects the parts of an agent that cannot be durable, before the agent starts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pydantic_ai import (

@@ -1,26 +1,21 @@
 """Keys for an agent's steps, and the environment in which the steps run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, Future
 from hashlib import blake2b
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pydantic_ai import Agent
 from pydantic_ai.durable_exec import durable_unit_scope, model_error_retry_after
 
 import paxos_ray
 
-T = TypeVar("T")
-C = TypeVar("C", bound=paxos_ray.ActorContext)
-
 MAX_RETRY_AFTER_S: Final = 3_600.0
 
 
-def current(kind: type[C]) -> C | None:
+def current[C: paxos_ray.ActorContext](kind: type[C]) -> C | None:
     """Return the caller's context if it is of this kind, or None."""
     try:
         return paxos_ray.context(kind)
@@ -36,7 +31,7 @@ def key_of(*parts: str | None) -> str:
     return blake2b(json.dumps(parts).encode(), digest_size=16).hexdigest()
 
 
-async def in_step(body: Callable[[], Awaitable[T]], _watched: object = None) -> T:
+async def in_step[T](body: Callable[[], Awaitable[T]], _watched: object = None) -> T:
     """Run Pydantic AI code as a step on a host.
 
     Hosts and test islands report mutations of `_watched`, as they do for any step argument.
@@ -54,6 +49,6 @@ async def in_step(body: Callable[[], Awaitable[T]], _watched: object = None) -> 
 class _StepThreads(Executor):
     """Runs synchronous tools in the host's threads, which a cancelled run waits for."""
 
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         work = asyncio.to_thread(function, *args, **kwargs)
         return asyncio.run_coroutine_threadsafe(work, asyncio.get_running_loop())

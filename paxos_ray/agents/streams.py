@@ -4,8 +4,6 @@ A gateway can close a stream mid-sentence, which Pydantic AI by default treats a
 response.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import AsyncIterator, Iterator

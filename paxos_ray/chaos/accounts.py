@@ -1,7 +1,5 @@
 """The durable actor workload: random transfers between accounts, and their checks."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections import defaultdict
@@ -108,7 +106,7 @@ class Teller:
                 receipt = response.result(CALL_TIMEOUT_S)
             except HostCrashed:
                 failed = True
-            except (OutcomeUnknown, TimedOut, Overloaded):
+            except OutcomeUnknown, TimedOut, Overloaded:
                 pass
             yield transfer._replace(ended=self._clock(), receipt=receipt, failed=failed)
 

@@ -1,7 +1,5 @@
 """Checks client results against each other, the log, and the citizens' states."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

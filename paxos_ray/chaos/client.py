@@ -4,8 +4,6 @@ A killed client's last writes may still be applied much later, so a client write
 ledger has acknowledged its report. While the ledger is unreachable, the client only reads.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -180,7 +178,7 @@ class ChaosClient:
         for number, call, response in sent:
             try:
                 result = response.result(timeout_s)
-            except (OutcomeUnknown, TimedOut, Overloaded):
+            except OutcomeUnknown, TimedOut, Overloaded:
                 self._reporter.add(CallReport(number, call, self._clock.late()))
             else:
                 ended = self._clock.late()

@@ -1,7 +1,5 @@
 """Starts a chaos run's clients across the cluster and replaces any that are lost."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from random import Random
@@ -83,7 +81,7 @@ class ClientPool:
     def _await_client(self, task: Task[None], timeout_s: float) -> None:
         try:
             task.result(timeout_s)
-        except (TaskFailed, TimedOut):
+        except TaskFailed, TimedOut:
             return  # killed by a fault; its calls are in the history
         except Exception as error:  # noqa: BLE001 - the checks at the end report it
             self._history.add([f"{type(error).__name__}: {error}"])

@@ -11,14 +11,10 @@ or a cloud provider's CLI. It is called with one of these commands and exits wit
     start ADDRESS       stop any remaining Ray processes on this node and restart Ray
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from collections.abc import Iterable
-from typing import Protocol
-
-from typing_extensions import override
+from typing import Protocol, override
 
 from paxos_ray.chaos.errors import DriverFailed
 

@@ -1,7 +1,5 @@
 """Fault injection errors."""
 
-from __future__ import annotations
-
 from paxos_ray.core.errors import PaxosError
 
 

@@ -4,8 +4,6 @@ Before changing anything, a fault registers a callback that undoes the change. T
 from all other effects on its own. A fault can raise `FaultSkipped` or any island or driver error.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence

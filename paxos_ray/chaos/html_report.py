@@ -1,7 +1,5 @@
 """Renders the report as a single, self-contained web page without scripts."""
 
-from __future__ import annotations
-
 import html
 from collections.abc import Iterable, Sequence
 from string import Template

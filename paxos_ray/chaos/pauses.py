@@ -1,7 +1,5 @@
 """Computes how long clients waited because of faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import NamedTuple

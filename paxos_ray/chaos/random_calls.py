@@ -1,7 +1,5 @@
 """Chooses the object, method and timeout of each client call."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

@@ -4,12 +4,10 @@ The ledger is an actor that stores client reports so that they survive when a cl
 runs on the same node as the process that opened it, and exits with that process.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import RayError, RayTaskError
@@ -22,8 +20,6 @@ from paxos_ray.transport.ray_calls import call_ray, named
 from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import DEPUTY
-
-T = TypeVar("T")
 
 _RETRY_DELAY_S = 0.05
 _ATTEMPT_TIMEOUT_S = 2.0
@@ -139,7 +135,7 @@ class NodeAgents:
             if node not in self._agents:
                 self._agents[node] = _start_actor(_NodeAgent, node, max_restarts=-1)
 
-    def on(self, node: str, function: Callable[..., T], *arguments: Any, timeout_s: float) -> T:
+    def on[T](self, node: str, function: Callable[..., T], *arguments: Any, timeout_s: float) -> T:
         """Run `function(*arguments)` on a node and return its result.
 
         If a call is lost, the function is called again. Raises `TimedOut`, or whatever the function
@@ -204,7 +200,7 @@ def restart_deputy(island: str) -> bool:
     """Kill an island's deputy so that Ray restarts it. Returns False if there is none."""
     try:
         call_ray(ray.kill, named(DEPUTY, island), no_restart=False)
-    except (ValueError, RayError):
+    except ValueError, RayError:
         return False
     return True
 

@@ -5,8 +5,6 @@ with all the marks that their run has seen, so the checks can tell two attempts 
 apart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """A chaos run: clients make calls while faults come and go, then all results are checked."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ which citizen will be the leader, so it describes a victim by its role (`leader`
 random number. A round starts once the island has recovered from the previous one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import count
 from random import Random

@@ -1,13 +1,11 @@
 """The island and cluster that faults act on. Chooses victims and waits for recovery."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from signal import SIGKILL, Signals
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.chaos.accounts import HOSTS
 from paxos_ray.chaos.driver import Driver
@@ -22,8 +20,6 @@ from paxos_ray.retry import Deadline
 from paxos_ray.system import command_line
 from paxos_ray.wire.errors import IslandError
 from paxos_ray.wire.settings import Autoscale
-
-T = TypeVar("T")
 
 SEATS = {
     "leader": ("leader",),
@@ -70,7 +66,7 @@ class Target:
         """Return the island's status. Raises `TimedOut`."""
         return self.island.status(timeout_s=_STATUS_TIMEOUT_S)
 
-    def on(self, node: str, function: Callable[..., T], *arguments: Any) -> T:
+    def on[T](self, node: str, function: Callable[..., T], *arguments: Any) -> T:
         """Run `function(*arguments)` on a node. Raises `TimedOut` or the function's error."""
         return self._agents.on(node, function, *arguments, timeout_s=_AGENT_TIMEOUT_S)
 

@@ -1,7 +1,5 @@
 """Throttles a local process by repeatedly suspending and resuming it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

@@ -4,8 +4,6 @@ Only efficiency depends on it, so it is kept in memory. Two acting deputies woul
 replacement for every lost citizen.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 

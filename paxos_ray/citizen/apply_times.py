@@ -4,8 +4,6 @@ An entry's stamp cannot be used for this because log time does not advance while
 stopped or busy. Sampling the position keeps this work off the write path.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Sets up a citizen's archiver. Every citizen has one, but only one is on duty."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from functools import partial
 

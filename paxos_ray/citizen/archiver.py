@@ -1,7 +1,5 @@
 """Writes an island's archive from a background thread in one of its citizens."""
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -5,8 +5,6 @@ keeps the largest buffers that were freed in it. If every checkpoint had a new t
 would eventually hold a checkpoint's worth of memory.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

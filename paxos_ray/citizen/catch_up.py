@@ -10,8 +10,6 @@ handles them like any other request. The entries are stored, applied, checkpoint
 usual, so killing the process loses no progress.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -3,8 +3,6 @@
 See the rule "bounded changes".
 """
 
-from __future__ import annotations
-
 import logging
 import time
 

@@ -10,8 +10,6 @@ messages to other citizens. A write takes three calls:
 Everything else is handled by the citizen's components, which share a `CitizenState`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """A citizen's timeout clock and the wall clock in the replicated state."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

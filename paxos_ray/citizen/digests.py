@@ -1,12 +1,9 @@
 """Computes point-in-time digests of a citizen's state while the citizen keeps running."""
 
-from __future__ import annotations
-
 import pickle
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping
 from functools import cache, partial
-from typing import TypeVar
 
 from paxos_ray.citizen.fork import start_in_fork
 from paxos_ray.citizen.state_file import OwnStateFile
@@ -17,8 +14,6 @@ from paxos_ray.machines.replica.registry import DEPLOYED
 from paxos_ray.machines.values.digest import digest
 from paxos_ray.serving.pauses import with_pauses
 from paxos_ray.wire.reports import Digests
-
-_T = TypeVar("_T")
 
 _PAUSE_RATIO = 3.0  # pause time divided by the time spent in steps
 _FILE_PAUSE_RATIO = 0.5  # the state file's next checkpoint waits for the digest
@@ -107,18 +102,18 @@ class _LargeObjectDigest:
             self.deployed.remember_digest(self._state)
 
 
-def _start_in_fork(work: Callable[[], _T]) -> Callable[[], _T]:
+def _start_in_fork[T](work: Callable[[], T]) -> Callable[[], T]:
     """Run `work` in a forked process and return a function that waits for the result."""
     wait = start_in_fork(lambda: pickle.dumps(work()))
 
-    def result() -> _T:
-        value: _T = pickle.loads(wait())
+    def result() -> T:
+        value: T = pickle.loads(wait())
         return value
 
     return result
 
 
-def _run_now(work: Callable[[], _T]) -> Callable[[], _T]:
+def _run_now[T](work: Callable[[], T]) -> Callable[[], T]:
     """Run `work` inline, in place of `_start_in_fork`, when the process must not fork."""
     result = work()
     return lambda: result

@@ -1,7 +1,5 @@
 """A citizen's copy of the island's events, which outlives the coordinator recording them."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

@@ -19,8 +19,6 @@ If a method of a user's object does block on a lock, the child is killed after `
 the work counts as failed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -20,8 +20,6 @@ calls need the GIL several times per call. They get it after 1 ms instead of Pyt
 ms.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

@@ -9,8 +9,6 @@ Reading all rows is slow, and the donor's snapshot cannot wait that long at the 
 rows are therefore summed once, when the index is built, and each later part adjusts the sums.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -11,8 +11,6 @@ has a higher level. A newcomer has no state yet, so `renew` clears the cluster's
 `island.level_keeping` decides when a level is kept.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from paxos_ray.citizen.state import CitizenState

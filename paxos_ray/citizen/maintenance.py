@@ -4,15 +4,12 @@ Refreshes object checkpoints, computes digests for audits, and decides when an e
 advance log time.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import TypeVar
 
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.digests import DigestMaker
@@ -32,7 +29,6 @@ from paxos_ray.wire.reports import Digests
 
 log = logging.getLogger("paxos_ray")
 
-_T = TypeVar("_T")
 _KEPT_AUDITS = 4
 _MAX_THREADS = 32  # for each kind of job; most only wait for another process
 _MAX_WAIT_MS = 86_400_000
@@ -205,10 +201,10 @@ class Maintenance:
 
     # -- background work ----------------------------------------------------------------------
 
-    def _in_background(
+    def _in_background[T](
         self,
-        start: Callable[[], Callable[[], _T]],
-        done: Callable[[_T | Exception], None],
+        start: Callable[[], Callable[[], T]],
+        done: Callable[[T | Exception], None],
         name: str,
     ) -> None:
         """Call `start`, then run the function that it returns in the background.
@@ -220,7 +216,7 @@ class Maintenance:
         """
 
         def finish() -> None:
-            result: _T | Exception
+            result: T | Exception
             try:
                 result = work()
             except Exception as error:  # noqa: BLE001 - `done` must be called after any error

@@ -3,8 +3,6 @@
 # `ValueFiles` documents the methods.
 # ruff: noqa: D102
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from typing import Any
 

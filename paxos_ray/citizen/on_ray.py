@@ -3,8 +3,6 @@
 Ray is imported lazily because an embedded island's citizen never uses it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

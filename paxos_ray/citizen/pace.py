@@ -6,8 +6,6 @@ A thread wakes up at random intervals. If it wakes late, the process was either 
 of CPU, and the process's CPU time shows which. The thread also detects a hung disk.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

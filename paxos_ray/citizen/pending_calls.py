@@ -1,7 +1,5 @@
 """Tracks a leader's calls until their results are returned to the coordinator."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

@@ -11,8 +11,6 @@ which point the checkpoint takes effect. `storage.pairing` explains the label th
 parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

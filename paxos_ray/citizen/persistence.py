@@ -10,8 +10,6 @@ reads them. While a checkpoint is writing rows, new changes accumulate in memory
 many (`changed_rows`), committed entries wait before being applied.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Decides when the leader measures its state and records that the island is full."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

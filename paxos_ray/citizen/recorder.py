@@ -1,7 +1,5 @@
 """Writes a citizen's record. Each input is written before its results leave the citizen."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from pathlib import Path

@@ -4,8 +4,6 @@ A citizen either reports its state and log and then retires, or starts as the fo
 recovered island. See `core.retirement` for the rules and `island.recovery` for the procedure.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import uuid

@@ -1,7 +1,5 @@
 """Handles the window between deleting a citizen's files and killing its process."""
 
-from __future__ import annotations
-
 import time
 
 _KILL_WAIT_S = 10.0

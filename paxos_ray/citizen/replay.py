@@ -1,7 +1,5 @@
 """Replays a citizen's stored log and explains why a state cannot be restored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 `wire.requests` describes the requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

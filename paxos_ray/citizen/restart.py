@@ -6,8 +6,6 @@ The files are converted to the current format only after the replay succeeds, so
 can still use them if this one cannot.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The state shared by all of a citizen's components."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import replace

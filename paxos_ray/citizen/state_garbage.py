@@ -6,8 +6,6 @@ but a copy of the file must start over if a mark that it needs is gone. Marks ar
 a copy has asked for them recently.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import AbstractContextManager
 

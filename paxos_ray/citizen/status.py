@@ -1,7 +1,5 @@
 """A citizen's reports: its introduction to a coordinator and its part of the status."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What a citizen needs to know about the process it runs in."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

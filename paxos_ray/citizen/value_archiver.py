@@ -1,7 +1,5 @@
 """Copies a citizen's large values to the island's archive."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -3,8 +3,6 @@
 See `value_store` for how they are stored.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator, Sequence

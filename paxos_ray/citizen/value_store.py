@@ -10,8 +10,6 @@ for each piece, which is checked on every read. A corrupt copy counts as missing
 replaces it.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Detects and logs stuck methods of deployed objects."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """The `paxos-ray` command-line interface. `paxos-ray --help` lists the commands."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -4,8 +4,6 @@ Every invocation imports this module, even one that only prints help. Anything t
 to run a command is therefore imported at the point of use.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from typing import Annotated, Any, NoReturn

@@ -8,8 +8,6 @@ Ray prints messages to stdout, which the CLI reserves for results, so they are r
 process is connected.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -3,8 +3,6 @@
 Supports Unicode with or without a byte-order mark, and guesses legacy encodings.
 """
 
-from __future__ import annotations
-
 import codecs
 import unicodedata
 from pathlib import Path

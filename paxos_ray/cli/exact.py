@@ -5,8 +5,6 @@ object with a single key that names its type: `{"tuple": [1, 2]}`, `{"map": {"a"
 records use the same forms.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable

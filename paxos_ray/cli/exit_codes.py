@@ -1,7 +1,5 @@
 """The exit codes shared by all commands."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

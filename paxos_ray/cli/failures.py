@@ -1,7 +1,5 @@
 """Converts a command's exception into an error message and an exit code."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

@@ -1,7 +1,5 @@
 """`--address FOLDER`: targets the embedded islands in a directory instead of a cluster."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`--address paxos-ray://HOST:PORT`: targets the island behind a gateway."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Middleware for `paxos-ray http`: access control and graceful shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import dataclass

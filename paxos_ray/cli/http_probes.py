@@ -1,7 +1,5 @@
 """Health probes for `paxos-ray http`. They require no token and expose no data."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
@@ -42,7 +40,7 @@ class _Check:
     def _run(self, call: Future[bool]) -> None:
         try:
             call.set_result(self._function())
-        except (paxos_ray.PaxosError, ConnectionError):  # Ray Client raises ConnectionError
+        except paxos_ray.PaxosError, ConnectionError:  # Ray Client raises ConnectionError
             call.set_result(False)
         except Exception as error:  # noqa: BLE001 - re-raised in the probes
             call.set_exception(error)

@@ -1,7 +1,5 @@
 """`paxos-ray http --reload`: serves from a child that uvicorn restarts after each edit."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal
@@ -13,10 +11,10 @@ from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from types import FrameType
+from typing import override
 
 import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
-from typing_extensions import override
 from uvicorn.supervisors import ChangeReload
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """Opens the port of a command that runs a server."""
 
-from __future__ import annotations
-
 import socket
 from ipaddress import ip_address
 

@@ -1,7 +1,5 @@
 """Finds local Ray clusters by scanning processes, without importing Ray."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -5,13 +5,13 @@ to list all ten. Instead, a command takes a single parameter annotated with the 
 `expanded` exposes the tuple's fields to Typer and passes their values to the command as one tuple.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import wraps
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
+
+from paxos_ray.machines.pickling.annotations import signature_of
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
     types = get_type_hints(function, include_extras=True)
     return [
         parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY, annotation=types[name])
-        for name, parameter in inspect.signature(function).parameters.items()
+        for name, parameter in signature_of(function).parameters.items()
     ]
 
 

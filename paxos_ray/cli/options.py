@@ -1,16 +1,13 @@
 """Options and arguments that several commands share."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, override
 
 import typer
 from typer.core import TyperCommand
-from typing_extensions import override
 
 import paxos_ray
 

@@ -1,16 +1,11 @@
 """Loads a command's island secret from a file, falling back to the environment."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import paxos_ray
 from paxos_ray.cli import folders
 from paxos_ray.cli.encodings import decode_with_bom
-
-T = TypeVar("T")
 
 path: Path | None = None
 """The absolute path of the secret file, if the command was given one."""
@@ -49,7 +44,7 @@ def attach(name: str) -> paxos_ray.Island:
     return try_candidates(lambda secret: folders.attach(name, secret))
 
 
-def try_candidates(call: Callable[[bytes | None], T]) -> T:
+def try_candidates[T](call: Callable[[bytes | None], T]) -> T:
     """Try `call` with each candidate secret until one is accepted, and return the result.
 
     From then on, `current` returns the accepted secret.
@@ -57,7 +52,7 @@ def try_candidates(call: Callable[[bytes | None], T]) -> T:
     while len(_candidates) > 1:
         try:
             return call(_candidates[0])
-        except (paxos_ray.WrongSecret, paxos_ray.InvalidArgument):
+        except paxos_ray.WrongSecret, paxos_ray.InvalidArgument:
             del _candidates[0]
     return call(current())
 

@@ -3,8 +3,6 @@
 This module is imported before Ctrl-C is handled, so it must not import anything slow.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

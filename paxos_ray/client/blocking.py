@@ -5,16 +5,12 @@ runs tasks replaces `wait` (see `transport.task_waits`). It also replaces `watch
 waits of a caller's coroutines. Always call them as `blocking.wait` and `blocking.watched`.
 """
 
-from __future__ import annotations
-
 import operator
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 Attempt = Callable[[float | None], bool]
 """Waits up to the given seconds (None: forever), and returns whether the wait is over."""
@@ -23,7 +19,7 @@ wait: Callable[[Attempt, float | None], bool] = operator.call
 """Repeat an attempt until it returns True or the timeout expires, and return its last result."""
 
 
-def watched(work: Awaitable[T]) -> Awaitable[T]:
+def watched[T](work: Awaitable[T]) -> Awaitable[T]:
     """Return what a coroutine should await in order to wait for `work`."""
     return work
 
@@ -33,7 +29,7 @@ def sleep(seconds: float) -> None:
     wait(_pause, seconds)
 
 
-def result(future: Future[T], timeout_s: float | None) -> T:
+def result[T](future: Future[T], timeout_s: float | None) -> T:
     """Return a future's result, like `Future.result`."""
     if wait is operator.call:
         return future.result(timeout_s)

@@ -9,15 +9,12 @@ daemon.
 A child in Celery's prefork pool sends a signal and calls `os._exit`, without joining its threads.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.client import program_end
 

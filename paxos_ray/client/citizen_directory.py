@@ -1,11 +1,9 @@
 """The directory that reads, watches and log streams use to call citizens by ID."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray import real_time
 from paxos_ray.client.event_loop import in_thread
@@ -20,10 +18,8 @@ AVOID_S = 2.0
 RELAY_AFTER_S = 1.0
 """How long a lookup may take before calls go through the relay. Lookups need Ray's head node."""
 
-R = TypeVar("R")
 
-
-async def result_of(process: RemoteProcess, call: Call[R], limit_s: float) -> R:
+async def result_of[R](process: RemoteProcess, call: Call[R], limit_s: float) -> R:
     """Call a method on an island process and wait for the result.
 
     Raises the same errors as `RemoteCall`, or `TimeoutError` after `limit_s` seconds.
@@ -81,7 +77,7 @@ class CitizenDirectory:
 
         spawn(find_and_ask())
 
-    async def result_of(self, id: str, call: Call[R], limit_s: float) -> R:
+    async def result_of[R](self, id: str, call: Call[R], limit_s: float) -> R:
         """Call a method on a citizen and wait for the result.
 
         See the module-level `result_of`. Also raises `ProcessLost` if the citizen cannot be found.

@@ -5,8 +5,6 @@ coordinator again after losing it (see `retries`). All of this runs on a dedicat
 `event_loop`). Other threads enqueue their operations and are woken when the responses arrive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -5,8 +5,6 @@ from accepting new work. At that point, an embedded island's steps may be hung, 
 running on behalf of other threads.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable
@@ -14,9 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 _Job = tuple[Future[Any], Callable[[], Any]]
 

@@ -1,7 +1,5 @@
 """Detects operations and queries that cannot be sent, so they do not fail their batch."""
 
-from __future__ import annotations
-
 from paxos_ray.machines import Operation
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.plain_pickle import dumps

@@ -5,22 +5,18 @@ wake the loop. As a result, no locks are needed, and neither Ctrl-C nor a finali
 update halfway through.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib
 import logging
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray import real_time
 from paxos_ray.client import forks
 from paxos_ray.fork_safety import ForkStep, module_lock, on_fork
 from paxos_ray.retry import Deadline
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -65,7 +61,7 @@ def shared_loop() -> asyncio.AbstractEventLoop:
         return _shared[0]
 
 
-def set_outcome(future: asyncio.Future[T], result: Any, error: BaseException | None) -> None:
+def set_outcome[T](future: asyncio.Future[T], result: Any, error: BaseException | None) -> None:
     """Set a future's result or exception, unless the future was cancelled."""
     if future.done():
         return
@@ -75,7 +71,7 @@ def set_outcome(future: asyncio.Future[T], result: Any, error: BaseException | N
         future.set_exception(error)
 
 
-async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
+async def in_thread[T](work: Callable[..., T], *arguments: Any) -> T:
     """Run a blocking function in a thread and return its result.
 
     Unlike with `asyncio.to_thread`, the thread does not prevent the program from exiting.

@@ -4,8 +4,6 @@ Only levels above `OLDEST_SERVED` need this check, because a client never uses a
 level. See `level_gate`.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from paxos_ray.client.client import Client

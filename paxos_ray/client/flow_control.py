@@ -3,8 +3,6 @@
 Additional calls wait for capacity.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

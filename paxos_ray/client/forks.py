@@ -5,8 +5,6 @@ connecting takes some that the child needs for its own connection: those of the 
 imports, of OpenSSL and the resolver, and in Python 3.11, of `functools.cached_property`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

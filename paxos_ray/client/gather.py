@@ -1,11 +1,9 @@
 """Waiting for several responses: `wait` is like `ray.wait`, and `gather` like `asyncio.gather`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, overload
 
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.program_end import end_daemon_thread
@@ -15,10 +13,8 @@ from paxos_ray.machines.values.checks import Duration, native
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, NoQuorum, TimedOut
 
-T = TypeVar("T")
 
-
-def wait(
+def wait[T](
     responses: Iterable[Response[T]], *, num_returns: int = 1, timeout_s: Duration | None = None
 ) -> tuple[list[Response[T]], list[Response[T]]]:
     """Wait until a given number of responses are done.
@@ -58,7 +54,7 @@ def wait(
     return _split(items, num_returns)
 
 
-async def wait_async(
+async def wait_async[T](
     responses: Iterable[Response[T]], *, num_returns: int = 1, timeout_s: Duration | None = None
 ) -> tuple[list[Response[T]], list[Response[T]]]:
     """Wait until a given number of responses are done. Async version of `wait`.
@@ -90,11 +86,11 @@ async def wait_async(
 
 
 @overload
-def gather(
+def gather[T](
     *responses: Response[T], return_exceptions: Literal[False] = False
 ) -> Response[list[T]]: ...
 @overload
-def gather(
+def gather[T](
     *responses: Response[T], return_exceptions: bool
 ) -> Response[list[T | BaseException]]: ...
 def gather(*responses: Response[Any], return_exceptions: bool = False) -> Response[Any]:

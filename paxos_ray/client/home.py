@@ -4,8 +4,6 @@ Durable actor state, messages and code can contain handles. Handles stored this 
 secret, and still work after the island is restored under a different name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple

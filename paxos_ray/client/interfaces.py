@@ -4,13 +4,11 @@ The client does not depend on Ray. It is created with a `Link`, which `paxos_ray
 implements for islands on Ray.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from threading import Event
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from paxos_ray.core.position import Position
 from paxos_ray.released_names import keep_names
@@ -20,8 +18,6 @@ from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ReplicaRoster
 from paxos_ray.wire.requests import Request
 from paxos_ray.wire.signing import Credentials
-
-R = TypeVar("R")
 
 
 class CallFailed(Exception):
@@ -324,7 +320,7 @@ class Link(Protocol):
         The returned call has `RemoteCall.wait`. The deputy answers it if the coordinator is lost.
         """
 
-    async def ask_deputy(self, call: Call[R], limit_s: float) -> R | None:
+    async def ask_deputy[R](self, call: Call[R], limit_s: float) -> R | None:
         """Have the deputy answer a read-only call that the coordinator has not answered.
 
         Returns None if it has no answer within `limit_s` seconds. See `requests.AskDeputy`.

@@ -3,8 +3,6 @@
 Like a log entry, a value counts as stored once more than half of the voters have it.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterable, Iterator

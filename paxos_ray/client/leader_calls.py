@@ -5,8 +5,6 @@ I/O and has no clock of its own. `Client` makes the calls on Ray, and the simula
 simulated time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

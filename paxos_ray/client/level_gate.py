@@ -12,8 +12,6 @@ two possible causes:
 Only the processes can tell these cases apart, so they are queried after every such response.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

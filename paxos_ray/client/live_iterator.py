@@ -1,13 +1,11 @@
 """Iterators over live streams of items, usable from threads and coroutines."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading
 from collections.abc import Callable, Iterator
 from enum import Enum
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self
 
 from paxos_ray.client import blocking
 from paxos_ray.client.outages import timed_out
@@ -17,8 +15,6 @@ from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.procession import EMPTY, Absent
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
-
-T = TypeVar("T")
 
 LONG_S = 1e8
 """Timeouts above this many seconds (three years) are treated as unlimited."""
@@ -64,7 +60,7 @@ class Notifier:
             callback()
 
 
-class LiveIterator(Generic[T]):
+class LiveIterator[T]:
     """An iterator for threads and coroutines.
 
     When used as a context manager, it waits on entry until its starting position is known.

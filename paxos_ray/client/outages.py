@@ -3,8 +3,6 @@
 Most waits do not know which client they belong to. A timeout therefore lists every current outage,
 and each description names its island."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from paxos_ray.wire.errors import TimedOut

@@ -7,18 +7,13 @@ and requests are gone. The threads are terminated rather than blocked, because a
 join them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from paxos_ray.client import blocking
 from paxos_ray.client.flow_control import in_event_loop
-
-T = TypeVar("T")
 
 _INTERNAL_THREAD_PREFIXES = ("paxos_ray ", "Dummy-")  # this package's threads, and Ray core's
 
@@ -69,7 +64,7 @@ async def suspend_daemon_task() -> None:
         await never
 
 
-def result_of(future: Future[T], limit_s: float | None = None) -> T:
+def result_of[T](future: Future[T], limit_s: float | None = None) -> T:
     """Call `future.result`, then `end_daemon_thread`."""
     try:
         return blocking.result(future, limit_s)
@@ -77,7 +72,7 @@ def result_of(future: Future[T], limit_s: float | None = None) -> T:
         end_daemon_thread()
 
 
-async def result_of_async(future: Future[T]) -> T:
+async def result_of_async[T](future: Future[T]) -> T:
     """Async version of `result_of`. Cancelling it cancels the future."""
     try:
         result = await blocking.watched(asyncio.wrap_future(future))

@@ -5,8 +5,6 @@ waits for that work, the program cannot exit. The wait may well be older than th
 waits are recorded. Those in daemon threads, which include all steps, delay no exit and are ignored.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Shows the progress of a long operation on stderr."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterator

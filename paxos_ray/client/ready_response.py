@@ -1,16 +1,12 @@
 """The response type for an object under test, whose calls complete immediately."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from paxos_ray.machines.values.checks import Duration
 
-T = TypeVar("T")
 
-
-class Answer(Generic[T]):
+class Answer[T]:
     """A stand-in for `paxos_ray.Response` that supports `result()`, `done()` and `await`."""
 
     __slots__ = ("_result",)

@@ -3,8 +3,6 @@
 There is no way to tell whether the earlier execution reached the same call.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import lru_cache

@@ -1,12 +1,10 @@
 """The response to a call, which holds the result or error once it arrives."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self
 
 from paxos_ray.client import blocking, program_waits
 from paxos_ray.client.live_iterator import limit_of
@@ -20,8 +18,6 @@ from paxos_ray.procession.wakeup import Wakeup
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
-
-T = TypeVar("T")
 
 ADVICE = "call its .result() or await it, and pass on the result"
 """Advice for a user who passes a response where Ray expects an ObjectRef or a picklable value."""
@@ -40,7 +36,7 @@ class _WithAdvice(type):
         return f"{cls!r} (not an ObjectRef: {ADVICE})"
 
 
-class Response(Generic[T], metaclass=_WithAdvice):
+class Response[T](metaclass=_WithAdvice):
     """The eventual result of a call.
 
     Wait for it with `result()` in a thread, or with `await` in a coroutine. To wait for several

@@ -12,8 +12,6 @@ safe because a session applies each operation only once. The work is divided as 
 Calls that go directly to citizens are retried in `reads` and `streams`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -3,8 +3,6 @@
 This module does no I/O. See `leader_calls`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A step's error is recorded permanently, so a call that may still be applied must
 the rule "unknown is not failed".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple

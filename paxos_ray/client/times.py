@@ -1,7 +1,5 @@
 """Parses the times that users pass to functions and commands."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, date, datetime, tzinfo
 

@@ -4,22 +4,18 @@ Nothing here imports OpenTelemetry or has any effect unless the process has set 
 Code on the hot path first checks `API in sys.modules`, which avoids a function call.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos_ray import real_time
 from paxos_ray.client.response import Response
 from paxos_ray.machines import Operation
 from paxos_ray.machines.operations import REGISTRY, unqualified, without_key
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -155,7 +151,7 @@ def continue_trace(header: str) -> None:
         make_current(api, api.NonRecordingSpan(context))
 
 
-def untraced(function: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
+def untraced[T](function: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
     """Call a function under an unsampled span.
 
     This suppresses Ray's spans for the function's remote calls and for the tasks that they start.

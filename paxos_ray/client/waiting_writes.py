@@ -6,8 +6,6 @@ then sent one at a time. A later write that was already in flight may be accepte
 write can then no longer be applied before it, so the rejected write fails.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable
 from contextvars import Context

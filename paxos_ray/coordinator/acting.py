@@ -5,8 +5,6 @@ It does so with the coordinator's code, but it never removes a citizen, changes 
 the feature level. The returning coordinator removes any surplus.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping

@@ -9,8 +9,6 @@ The deputy keeps one request open to the coordinator, which responds twice a sec
   idle, because the two would otherwise remove each other's hosts and depose each other's leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

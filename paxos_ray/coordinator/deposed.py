@@ -4,8 +4,6 @@
 citizens dead and would start them again, under names that the island's next launch needs.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 

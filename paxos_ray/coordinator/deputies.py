@@ -8,8 +8,6 @@ there are two relays for three voters and three for five. An idle deputy moves b
 started again elsewhere.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -167,7 +165,7 @@ class Deputies:
                     node, clients = await deputy.know.remote(tuple((m.id, m.handle) for m in alive))
             except ActorDiedError:
                 return
-            except (RayError, NotAdmitted, TimeoutError):
+            except RayError, NotAdmitted, TimeoutError:
                 self.ready.pop(name, None)
                 is_silent = clock() - asked_at >= SILENT_AFTER_S
                 if is_silent and await self._is_lost(name, deputy) and await _kill(deputy):

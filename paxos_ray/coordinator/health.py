@@ -3,8 +3,6 @@
 The status, metrics and events all use these definitions.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

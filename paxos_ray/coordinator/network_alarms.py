@@ -1,7 +1,5 @@
 """The alarms about broken links and the repeated elections that they can cause."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from paxos_ray.wire.events import LOST_COORDINATOR, Alarm

@@ -4,8 +4,6 @@ Stopping a process is normally harmless, because the island replaces it. That ne
 for a voter, a majority without that voter.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterator
 

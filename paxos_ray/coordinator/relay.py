@@ -1,7 +1,5 @@
 """Code shared by the coordinator and its deputy, which both relay calls and pulses."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

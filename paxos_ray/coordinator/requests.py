@@ -1,7 +1,5 @@
 """Handles a coordinator's requests, which `wire.requests` describes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import ray

@@ -8,8 +8,6 @@ the last time. The second deputy therefore stops relaying as soon as the coordin
 good, and then frees its name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import uuid

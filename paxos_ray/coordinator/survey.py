@@ -1,7 +1,5 @@
 """Builds a relay's part of an island's status, for the coordinator or an acting deputy."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Iterable, Mapping
@@ -144,5 +142,5 @@ async def with_deputies(
 async def _ask_deputy(deputy: PlacedDeputy) -> tuple[str, str | None] | None:
     try:
         return deputy.node, (await deputy.peer.request(ReportDeputy())).release
-    except (RayError, PaxosError):
+    except RayError, PaxosError:
         return None

@@ -1,7 +1,5 @@
 """Tracks the progress of a citizen's replication targets and reports it upward."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from paxos_ray.core.government import Cookie, Government

@@ -3,8 +3,6 @@
 This is the half of the leader role that does not write to the log.
 """
 
-from __future__ import annotations
-
 from paxos_ray.core.dissemination import Dissemination
 from paxos_ray.core.government import Government
 from paxos_ray.core.messages import Report

@@ -6,8 +6,6 @@ in the seat that a function expects, the result violates an invariant of `Govern
 `InvalidGovernment`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Any
 

@@ -3,8 +3,6 @@
 Logs, transcripts, simulator traces and the viewer all use these functions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from paxos_ray.core.government import Government

@@ -1,10 +1,6 @@
 """Replicates the committed log to a citizen's targets and records their replies."""
 
-from __future__ import annotations
-
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.core.census import Contact
 from paxos_ray.core.log import NOTHING

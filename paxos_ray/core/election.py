@@ -9,11 +9,7 @@ As in Ongaro and Ousterhout's joint consensus, the electorate needs a separate m
 government that might have been chosen.
 """
 
-from __future__ import annotations
-
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.core import changes
 from paxos_ray.core.census import Contact

@@ -3,8 +3,6 @@
 Only invalid local calls raise. An invalid request from a peer gets a `Denied` reply.
 """
 
-from __future__ import annotations
-
 from paxos_ray.released_names import keep_names
 
 

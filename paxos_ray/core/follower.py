@@ -3,9 +3,7 @@
 All roles handle requests the same way. See `request_handlers.py`.
 """
 
-from __future__ import annotations
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.core.dissemination import Dissemination
 from paxos_ray.core.messages import Pulse

@@ -1,7 +1,5 @@
 """Citizens and governments: frozen pydantic models that enforce their invariants."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from functools import cached_property
 from typing import Any, Self

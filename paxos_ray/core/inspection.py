@@ -1,7 +1,5 @@
 """A Legislator's read-only properties, for runtimes, checkers and debugging."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any

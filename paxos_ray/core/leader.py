@@ -3,14 +3,10 @@
 A change of government is written the same way, but to both the old and the new majority.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.core.census import Contact
 from paxos_ray.core.change_requests import Admission, ChangeRequests

@@ -5,8 +5,6 @@ milliseconds. The Legislator never reads a clock, and it derives its random numb
 same sequence of calls therefore produces the same outbox and the same log, bit for bit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The committed log from the trim point onward, with direct lookup by position."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, islice

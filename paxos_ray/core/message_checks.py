@@ -4,8 +4,6 @@ A message that passes these checks can be processed without raising. The checks 
 well-formed message with false contents.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

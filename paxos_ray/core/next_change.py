@@ -3,8 +3,6 @@
 Each kind of change has a generator that yields the currently possible changes, best first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ timeout. It shrinks only after it has been larger than necessary for a while. Sa
 on any of these timeouts.
 """
 
-from __future__ import annotations
-
 MAX_STRETCH = 64
 """The maximum stretch for an island on Ray."""
 

@@ -1,7 +1,5 @@
 """The protocol's two orderings: positions order entries, and ballots order elections."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 _RELEASED = "paxos_ray.core.promise"

@@ -1,19 +1,13 @@
 """Keeps `promise`, the name of positions up to release 0.2.0, working as an alias."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from paxos_ray.core.position import Position
 
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
 
-
-def formerly_promise(cls: type[T]) -> type[T]:
+def formerly_promise[T](cls: type[T]) -> type[T]:
     """Decorate a class to make `promise` an alias of its `position` field.
 
     The alias works as an attribute and as a keyword argument to the constructor and `_replace`.
@@ -28,12 +22,12 @@ def formerly_promise(cls: type[T]) -> type[T]:
     return cls
 
 
-def takes_promise(function: Callable[P, R]) -> Callable[P, R]:
+def takes_promise[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Decorate a function to accept `promise` as an alias of its `position` argument."""
     return functools.update_wrapper(_taking_promise(function), function, updated=())
 
 
-def _taking_promise(function: Callable[..., R]) -> Callable[..., R]:
+def _taking_promise[R](function: Callable[..., R]) -> Callable[..., R]:
     def wrapper(*arguments: Any, **keywords: Any) -> R:
         if "promise" in keywords:
             keywords["position"] = keywords.pop("promise")

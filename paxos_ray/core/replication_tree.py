@@ -4,8 +4,6 @@ The tree is derived from the government alone. Each level is distributed round-r
 members of the level above. Empty levels are skipped.
 """
 
-from __future__ import annotations
-
 from paxos_ray.core.government import Government
 
 

@@ -12,8 +12,6 @@
 Replies and recordings contain the denial reasons, so their wording must not change.
 """
 
-from __future__ import annotations
-
 from paxos_ray.core.log import Entry
 from paxos_ray.core.message_checks import is_request
 from paxos_ray.core.messages import (

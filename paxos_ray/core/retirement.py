@@ -6,8 +6,6 @@ retire, which freezes their logs. The functions in this module then compute whic
 island inherits. Recovery is outside the protocol and can lose acknowledged entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 
 from paxos_ray.core.government import Government

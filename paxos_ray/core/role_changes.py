@@ -1,7 +1,5 @@
 """Transitions between the leader, follower and candidate roles."""
 
-from __future__ import annotations
-
 from paxos_ray.core.election import Proposer
 from paxos_ray.core.follower import Follower
 from paxos_ray.core.leader import Leader

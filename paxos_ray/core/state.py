@@ -4,8 +4,6 @@ This module also implements the role-independent parts of the protocol: appendin
 tracking promises and filling in a request's common fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

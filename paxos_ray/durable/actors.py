@@ -1,14 +1,12 @@
 """`Actors`, the handle for a group of durable actors."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future, wait
 from datetime import date
 from functools import partial
 from sys import maxsize
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, cast, overload
 
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client
@@ -62,8 +60,6 @@ from paxos_ray.wire.requests import ReportActivity
 if TYPE_CHECKING:
     from paxos_ray.durable.creation import Create
 
-T = TypeVar("T")
-R = TypeVar("R")
 
 PAGE_KEYS = 1_000
 """The default number of keys in a page."""
@@ -89,7 +85,7 @@ _FENCE_TIMEOUT_S: Final = 10.0
 _FENCE_POLL_INTERVAL_S: Final = 0.02
 
 
-class Actors(Messages, Generic[T]):
+class Actors[T](Messages):
     """A handle for a group of durable actors of class `T`.
 
     Get one from `Island.actors`. `carts[key]` returns the handle for a single actor, where the key
@@ -518,7 +514,9 @@ class Actors(Messages, Generic[T]):
     @overload
     def run(self, key: ActorKey, id: str) -> Run[Any]: ...
     @overload
-    def run(self, key: ActorKey, id: str, of: Callable[..., Coroutine[Any, Any, R]]) -> Run[R]: ...
+    def run[R](
+        self, key: ActorKey, id: str, of: Callable[..., Coroutine[Any, Any, R]]
+    ) -> Run[R]: ...
     def run(self, key: ActorKey, id: str, of: object = None) -> Run[Any]:
         """Return a handle for a run, without checking that the run exists.
 

@@ -1,7 +1,5 @@
 """The context that `paxos_ray.context()` returns in a durable actor method."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future

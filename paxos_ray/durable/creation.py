@@ -6,10 +6,8 @@ idempotency keys and retries as any other. The host checks whether the actor exi
 Journals and pickles refer to these classes, so they must keep their names.
 """
 
-from __future__ import annotations
-
 from copy import copy
-from typing import Any, Generic, Self, TypeVar, Unpack
+from typing import Any, Self, Unpack
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -27,10 +25,8 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import flag
 from paxos_ray.wire.errors import UpgradeNeeded
 
-T = TypeVar("T")
 
-
-class Create(Identified, Generic[T]):
+class Create[T](Identified):
     """Creates the actors of one group. See `Actors.create`."""
 
     __name__ = "create"  # the name of a step that calls this

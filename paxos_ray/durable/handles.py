@@ -16,8 +16,6 @@ Handles and methods appear in stored state and in the pickles of deployed classe
 must stay in this module and their pickle format must not change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Mapping
@@ -25,7 +23,7 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
-from typing import Any, Final, Self, TypeVar, Unpack, cast
+from typing import Any, Final, Self, Unpack, cast
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import CALL_BYTES
@@ -92,8 +90,6 @@ from paxos_ray.machines.operations import KEYED, Operation, with_key
 from paxos_ray.machines.pickling.by_value import Catalogue
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import InvalidArgument, PaxosError
-
-T = TypeVar("T")
 
 _SHORT_PICKLE_BYTES: Final = 4_096
 
@@ -644,7 +640,7 @@ def _key_of(operation: Operation) -> Keyed | None:
     return Keyed._make(arguments[: len(Keyed._fields)]) if method == KEYED else None
 
 
-class ActorHandle(ClassHandle[T]):
+class ActorHandle[T](ClassHandle[T]):
     """A handle for one durable actor of class `T`, which does not have to exist yet.
 
     The handle exposes the actor's methods. Each method has `remote`, `send` and `options`, and a

@@ -1,15 +1,12 @@
 """The `hosted` decorator, which configures how hosts call a class's methods and steps."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.errors import InvalidClass
-
-C = TypeVar("C", bound=type)
+from paxos_ray.machines.pickling.annotations import signature_of
 
 Hook = Callable[[], AbstractContextManager[Any]]
 
@@ -27,7 +24,9 @@ class Hosting(NamedTuple):
     shared_loop: bool | None = None
 
 
-def hosted(*, around: Hook | None = None, shared_loop: bool | None = None) -> Callable[[C], C]:
+def hosted[C: type](
+    *, around: Hook | None = None, shared_loop: bool | None = None
+) -> Callable[[C], C]:
     """Configure how hosts call a durable actor class's methods and steps.
 
     The options are part of the class's code, so a pinned run keeps them. A subclass inherits any
@@ -133,7 +132,7 @@ def _check_hook(hook: object) -> None:
     if inspect.isgeneratorfunction(hook):
         raise InvalidClass("around is a generator: mark it with @contextlib.contextmanager")
     try:
-        inspect.signature(hook).bind()
+        signature_of(hook).bind()
     except TypeError as error:
         raise InvalidClass(
             f"around must be callable without arguments: {error}. It can get the actor's key from "

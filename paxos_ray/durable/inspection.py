@@ -1,7 +1,5 @@
 """Reads a durable actor's stored data without loading or running any user code."""
 
-from __future__ import annotations
-
 import copyreg
 import pickle
 from collections import deque

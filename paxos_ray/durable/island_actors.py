@@ -1,12 +1,8 @@
 """The island methods for durable actors. Their modules are imported lazily."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Protocol
-
-from typing_extensions import TypeVar
 
 from paxos_ray.client.client import Client
 from paxos_ray.handles.island_objects import IslandObjects
@@ -24,7 +20,6 @@ if TYPE_CHECKING:
     from paxos_ray.durable.source.options import Source
     from paxos_ray.handles.messages import Messages
 
-T = TypeVar("T", default=Any)
 
 _Path = str | PathLike[str]
 _Migrate = Callable[[Any], Any]
@@ -43,12 +38,12 @@ class IslandActors(IslandObjects):
 
     _on_packed: Observer | None = None  # for a test island
 
-    def actors(
+    def actors[T = Any](
         self,
         name: str,
         cls: type[T] | _RemoteClass | None = None,
         *,
-        source: bool | Source | None = None,
+        source: "bool | Source | None" = None,
         hosts: int | None = None,
         ray_options: Mapping[str, Any] | None = None,
         args: Sequence[Any] = (),
@@ -69,11 +64,11 @@ class IslandActors(IslandObjects):
         keep_runs_s: Duration | None = None,
         keep_failed_runs_s: Duration | None = None,
         keep_idle_actors_s: Duration | None = None,
-        max_runs: float | Limit | None = None,
-        limits: Mapping[str, Limit | None] | None = None,
+        max_runs: "float | Limit | None" = None,
+        limits: "Mapping[str, Limit | None] | None" = None,
         timeout_s: Duration | None = None,
         progress: bool | None = None,
-    ) -> Actors[T]:
+    ) -> "Actors[T]":
         """Deploy a group of durable actors, or look up an existing group.
 
         A group has one instance of `cls` per key. The instances' methods run in hosts, which are
@@ -310,7 +305,7 @@ class IslandActors(IslandObjects):
         return self._find(name, passed, given)
 
     @property
-    def messages(self) -> Messages:
+    def messages(self) -> "Messages":
         """The waiting and dead messages to objects.
 
         For messages to durable actors, use their group's handle.
@@ -320,8 +315,8 @@ class IslandActors(IslandObjects):
         return Messages(self._client)
 
     def _find(
-        self, name: str, retention: Mapping[str, Any], limits: GivenLimits | None
-    ) -> Actors[Any]:
+        self, name: str, retention: Mapping[str, Any], limits: "GivenLimits | None"
+    ) -> "Actors[Any]":
         """Implement `actors` without a class.
 
         `retention` and `limits` can still be changed, because the store keeps them separately from
@@ -353,7 +348,7 @@ class IslandActors(IslandObjects):
         call_store(self._client, operation, TIMEOUT_S)
         self._client.link.hosts.supervise()
 
-    def _actors(self, name: str) -> Actors[Any]:
+    def _actors(self, name: str) -> "Actors[Any]":
         from paxos_ray.durable.actors import Actors
 
         return Actors(self._client, name)

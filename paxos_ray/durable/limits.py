@@ -1,7 +1,5 @@
 """`Limit`, and the validation and encoding of a group's limits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from math import inf

@@ -1,7 +1,5 @@
 """The status of a group of durable actors, and the alarms about actors and messages."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,9 +1,7 @@
 """The `TenantKey` annotation. Hosts import it with user modules, so it must not need FastAPI."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 
 class IsTenantKey:
@@ -23,7 +21,7 @@ def _as_string(value: Any) -> Any:
     return str(value) if type(value) is int and IsTenantKey.takes_integers.get() else value
 
 
-TenantKey: TypeAlias = Annotated[str, IsTenantKey]
+TenantKey = Annotated[str, IsTenantKey]
 """An annotation for a string that is an actor key within the client's tenant.
 
 Use it as in `def transfer(self, to: TenantKey, amount: int)`. An HTTP router with a `tenant` adds

@@ -1,16 +1,12 @@
 """Durable actor attributes that are not persisted."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable
-from typing import Any, Generic, Self, TypeVar, overload
-
-T = TypeVar("T")
+from typing import Any, Self, overload
 
 
-class transient(Generic[T]):  # noqa: N801 - a decorator
+class transient[T]:  # noqa: N801 - a decorator
     """Declare a durable actor attribute that is not persisted.
 
     Use it for values such as models and connections. The decorated method computes the value on

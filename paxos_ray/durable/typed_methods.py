@@ -4,10 +4,8 @@
 same name, and `start` and `send` are common names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
+from typing import Any, Concatenate, Protocol, Self, Unpack, overload
 
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.method_options import ActorOptions
@@ -16,12 +14,8 @@ from paxos_ray.handles.call_options import with_keywords
 from paxos_ray.handles.objects import ClassHandle
 from paxos_ray.wire.errors import InvalidArgument
 
-T = TypeVar("T")
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-class TypedSend(Protocol[P]):
+class TypedSend[**P](Protocol):
     """A `Send` with the parameters `P`."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -31,7 +25,7 @@ class TypedSend(Protocol[P]):
         """Send the message without waiting."""
 
 
-class TypedStart(Protocol[P, R]):
+class TypedStart[**P, R](Protocol):
     """The `start` method of a workflow with parameters `P` and result type `R`."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
@@ -44,7 +38,7 @@ class TypedStart(Protocol[P, R]):
         """Async version of `remote`."""
 
 
-class TypedMethod(Protocol[P, R]):
+class TypedMethod[**P, R](Protocol):
     """A handle method with parameters `P` and result type `R`."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -73,11 +67,11 @@ class TypedMethod(Protocol[P, R]):
 
 
 @overload
-def typed_method(
+def typed_method[T, **P, R](
     handle: ClassHandle[T], method: Callable[Concatenate[T, P], Coroutine[Any, Any, R]], /
 ) -> TypedMethod[P, R]: ...
 @overload
-def typed_method(
+def typed_method[T, **P, R](
     handle: ClassHandle[T], method: Callable[Concatenate[T, P], R], /
 ) -> TypedMethod[P, R]: ...
 def typed_method(handle: object, method: object, /) -> Any:

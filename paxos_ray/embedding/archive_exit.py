@@ -1,19 +1,15 @@
 """Completes the archives of embedded islands while Python exits."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.local.server import outcome_of, settle
 from paxos_ray.retry import Deadline
-
-T = TypeVar("T")
 
 TIMEOUT_S = 20.0
 """How long archives may delay their program's exit."""
@@ -24,7 +20,7 @@ _LOOP_STOP_S = 1.0
 class _LateExecutor(ThreadPoolExecutor):
     """Accepts work after Python has shut down all thread pools. asyncio requires this base."""
 
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         future: Future[T] = Future()
 
         def run() -> None:

@@ -1,7 +1,5 @@
 """Starts an embedded island from its files or its archive: `embed(auto_restore=True)`."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

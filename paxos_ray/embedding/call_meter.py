@@ -1,7 +1,5 @@
 """Counts and times an embedded island's calls for its status and samples."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import count
 from math import inf

@@ -1,7 +1,5 @@
 """The thread that drives an embedded island's citizen, like a coordinator on Ray."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque
@@ -9,7 +7,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import ExitStack, closing
 from itertools import count
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos_ray import real_time
 from paxos_ray.citizen.citizen import Citizen
@@ -25,7 +23,6 @@ from paxos_ray.wire.messages import CallResult, RelayedCall, TurnResult
 
 log = logging.getLogger("paxos_ray")
 
-T = TypeVar("T")
 
 _RELAY = "embedded"  # stands in for a coordinator ID
 _MIN_PAUSE_S = 0.002  # between idle turns
@@ -112,7 +109,7 @@ class CitizenThread:
         if self.error is not None:
             self._fail_new_calls()
 
-    def inspect(self, read: Callable[[Replica], T]) -> Future[T]:
+    def inspect[T](self, read: Callable[[Replica], T]) -> Future[T]:
         """Run `read` between turns, under the citizen's lock. It must not modify anything."""
         future: Future[T] = Future()
         self._inspections.append((read, future))
@@ -317,7 +314,7 @@ class CitizenThread:
             call.done(None, refusal(result.value))
 
 
-def _take(items: deque[T]) -> T | None:
+def _take[T](items: deque[T]) -> T | None:
     """Remove the first item, if there is one. Another thread may be doing the same."""
     try:
         return items.popleft()

@@ -1,7 +1,5 @@
 """The calls that an island's owner serves on its socket, versioned by `PROTOCOL`."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Serves commands and clients in other processes through the socket of an island's owner."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -11,10 +9,8 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, override
 from weakref import WeakSet
-
-from typing_extensions import override
 
 from paxos_ray.client.event_loop import in_thread, shared_loop
 from paxos_ray.client.interfaces import CallFailed, ProcessEnded
@@ -188,7 +184,7 @@ class CommandServer:
     def _accept(self, listener: socket.socket) -> None:
         try:
             accepted, _ = listener.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:  # too many open files
             self._loop.remove_reader(listener.fileno())

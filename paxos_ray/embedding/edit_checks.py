@@ -5,8 +5,6 @@ been a reloader's parent or a short script, so every start checks again while ru
 are waiting.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001 - the handle's private members are for this module
 
-from __future__ import annotations
-
 import threading
 import warnings
 from collections.abc import Sequence

@@ -1,13 +1,10 @@
 """An embedded island's events, persisted in its citizen's file."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.citizen.event_copy import EventCopy
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder

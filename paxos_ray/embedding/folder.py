@@ -8,8 +8,6 @@ citizen has moved away, the folder has no citizen file but keeps the `STORED` ma
 A copy of a folder is indistinguishable from the original unless the original has an archive.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import warnings

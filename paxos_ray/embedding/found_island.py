@@ -4,11 +4,7 @@ Stored files can no longer be edited. However, their island is already running, 
 now. The folder they name may be temporary or, if the island is a copy, may belong to the original.
 """
 
-from __future__ import annotations
-
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.durable.actors import Actors
 from paxos_ray.durable.runtime.ray_parent import is_ray_connected

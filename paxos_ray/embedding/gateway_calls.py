@@ -5,8 +5,6 @@ its island may have several citizens, the `host` of a `Request` can also name a 
 `wire.calls` says which calls it forwards.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from paxos_ray.embedding.command_calls import Request

@@ -4,8 +4,6 @@ Workers and clients both run asyncio loops in background threads. As greenlets, 
 the application's OS thread, where asyncio allows only one running loop. All application code would
 also seem to run inside that loop, so Django would reject its queries."""
 
-from __future__ import annotations
-
 import queue
 import sys
 

@@ -5,8 +5,6 @@ group therefore stays dormant until the program passes its class or something ne
 the cases. A group that is needed still waits while its required environment variables are missing.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

@@ -3,14 +3,10 @@
 Hosts on Ray read their views every second. Here their supervisor can see whether the state has
 changed at all, so it makes that one check for all of them, and idle hosts stay asleep."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, NamedTuple, override
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client

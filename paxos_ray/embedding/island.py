@@ -1,13 +1,9 @@
 """The handle of an embedded island."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.client.tracing import active_api
@@ -67,7 +63,7 @@ class EmbeddedIsland(SingleNodeIsland):
         try:
             self._running.hosts.start_all()
             self._running.shutdown.state.idle(get_error, _SERVE_POLL_INTERVAL_S)
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             # Finish here, before the caller's `with` and `finally` blocks close what steps use.
             if not is_interactive():
                 self._was_interrupted = True

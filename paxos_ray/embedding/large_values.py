@@ -1,10 +1,7 @@
 """The large values of an embedded island, which its citizen keeps in files."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.client.interfaces import RemoteCall, ValueStores
 from paxos_ray.local.server import IslandEndpoint

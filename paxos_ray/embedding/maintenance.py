@@ -1,7 +1,5 @@
 """The periodic coordinator tasks that a single-citizen island needs."""
 
-from __future__ import annotations
-
 import time
 
 from paxos_ray import real_time

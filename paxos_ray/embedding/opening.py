@@ -1,7 +1,5 @@
 """Starts an embedded island's citizen from its directory, or creates a new island."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable

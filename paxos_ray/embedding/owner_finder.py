@@ -1,7 +1,5 @@
 """Finds the process that owns an embedded island's directory, and opens a line to it."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from contextlib import suppress

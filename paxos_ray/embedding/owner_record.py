@@ -1,7 +1,5 @@
 """The `OWNER` file, which says who owns an island's directory and how to reach it."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -88,7 +86,7 @@ def read_owner(file: int) -> Owner:
     try:
         fields = dict(json.loads(os.pread(file, _RECORD_BYTES, 0)))
         sessions = tuple(Position(*map(int, name)) for name in fields.pop("sessions", ()))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return Owner()
     known = {
         name: fields[name]

@@ -7,8 +7,6 @@ and proves that it can read the token in the `OWNER` file. On other systems, the
 a private directory. Clients in other containers use `volume_socket` instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -7,8 +7,6 @@ A waiting program holds a shared lock on the directory itself. Commands then rel
 and do not reacquire it, so they cannot starve the program.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import logging

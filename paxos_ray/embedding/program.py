@@ -1,7 +1,5 @@
 """Ties embedded islands to their program's lifecycle: exit, signals and forks."""
 
-from __future__ import annotations
-
 import atexit
 import signal
 import sys

@@ -3,15 +3,11 @@
 This module never connects to a cluster, and imports Ray only after the program has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, cast, override
 from weakref import WeakValueDictionary
-
-from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandClient, IslandId

@@ -4,8 +4,6 @@ The parent has often imported the application and thereby embedded the island. O
 distinguishes it from a program that needs its island and also starts processes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -4,8 +4,6 @@ A new owner ends all other sessions, since those belonged to its predecessor. A 
 seconds to reconnect. A client's session stays until it expires, as on Ray: ending it early would
 take the locks of a client that is merely slow, and leave the outcome of its calls unknown."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress
@@ -106,7 +104,7 @@ def read_clients(directory: Path) -> ClientRecord:
         fields = json.loads((directory / CLIENTS).read_bytes())
         sessions = frozenset(Position(*map(int, name)) for name in fields["sessions"])
         return ClientRecord(sessions, tuple(fields["workers"]))
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return ClientRecord()
 
 

@@ -5,8 +5,6 @@ has not reached that position would get `EventsGone` even if it had missed nothi
 therefore keeps serving each watcher until it reaches the end of the log.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 from typing import Any, NamedTuple

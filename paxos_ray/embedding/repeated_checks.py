@@ -1,7 +1,5 @@
 """Repeats advisory checks in the background, within a small CPU budget."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -4,8 +4,6 @@ A thread performs the coordinator's periodic work. It waits a second after the i
 importing its code, so it does not delay the program's first result.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -4,8 +4,6 @@ A program that passes `from_backup` runs many times, but only its first run rest
 records the island's source, and later runs with the same source resume from the files.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import uuid
@@ -196,7 +194,7 @@ def _read_origin(directory: Path) -> Origin | None:
     try:
         fields = json.loads((directory / RESTORED).read_bytes())
         return Origin(*(fields[name] for name in Origin._fields))
-    except (FileNotFoundError, ValueError, KeyError, TypeError):
+    except FileNotFoundError, ValueError, KeyError, TypeError:
         return None
 
 

@@ -1,7 +1,5 @@
 """An embedded island's lifecycle, from startup to shutdown."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time
@@ -244,7 +242,7 @@ class RunningIsland:
         while not (deadline.expired or self.thread.is_disk_full):
             try:
                 hosts = self.thread.inspect(joined_hosts).result(deadline.left_s())
-            except (TimeoutError, PaxosError):
+            except TimeoutError, PaxosError:
                 return
             owners = {host.id for host in hosts if host.slots}
             if not owners:

@@ -1,13 +1,9 @@
 """An embedded island's server, which provides both coordinator and citizen methods."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.citizen.requests import citizen_handlers

@@ -1,7 +1,5 @@
 """Waiting and logging during an embedded island's shutdown and grace period."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time
@@ -9,7 +7,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import cache
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from paxos_ray import real_time
 from paxos_ray.client import program_waits
@@ -29,7 +27,6 @@ if TYPE_CHECKING:
     from paxos_ray.durable.runtime.observability.failure_log import FailureLog
     from paxos_ray.durable.runtime.stop_guard import StopGuard
 
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -298,7 +295,7 @@ def _hold_s_for(task: program_waits.ProgramTask) -> float:
     return program_stop.HOLD_S
 
 
-def _in_loop(function: Callable[[], T], default: T) -> T:
+def _in_loop[T](function: Callable[[], T], default: T) -> T:
     """Call `function` in the clients' event loop. Returns `default` if that loop is stuck."""
     future: Future[T] = Future()
     shared_loop().call_soon_threadsafe(lambda: settle(future, *outcome_of(function)))

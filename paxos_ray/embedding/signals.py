@@ -8,8 +8,6 @@ The wrapper has to be permanent and invisible: uvicorn may install its handlers 
 hook for that (event loops own the only wakeup descriptor). So the functions behind `signal.signal`
 and `signal.getsignal` are replaced by ones that add and hide the wrapper."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,12 +1,8 @@
 """The base class for an embedded island's worker and client handles."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
-from typing import Any, NoReturn
-
-from typing_extensions import override
+from typing import Any, NoReturn, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.island.island import Island

@@ -3,8 +3,6 @@
 A fast start prints nothing and avoids importing the display code.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,16 +4,12 @@ On Ray, an attempt's process is killed before the next attempt starts. A thread 
 here the next attempt waits for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, override
 from weakref import WeakKeyDictionary
-
-from typing_extensions import override
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client

@@ -4,8 +4,6 @@ The stored files run, as they would on Ray. Only passing a class checks and depl
 supplies its migrations.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from contextlib import suppress

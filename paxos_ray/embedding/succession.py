@@ -6,8 +6,6 @@ shutdown. The cleanup needs no client and no new thread, which Python would not 
 It is safe to interrupt at any point and repeat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import Future
 from functools import partial

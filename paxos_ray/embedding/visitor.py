@@ -1,7 +1,5 @@
 """Lets a command open an embedded island that no program is running."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

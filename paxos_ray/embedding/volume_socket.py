@@ -8,8 +8,6 @@ To ask, a client locks one byte of the directory. That needs no write access and
 behind. The byte is derived from the owner's key, so a request to a dead owner does not affect its
 successor. All of this is specific to Linux."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

@@ -5,8 +5,6 @@ step's failure is genuine. ASGI offers no way to ask, but every request awaits a
 the request's `scope`. If this finds none, failures are merely held for longer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

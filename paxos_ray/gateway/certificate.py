@@ -1,7 +1,5 @@
 """A gateway's certificate, which is loaded again when its files change."""
 
-from __future__ import annotations
-
 import asyncio
 import binascii
 import errno

@@ -1,15 +1,11 @@
 """One client's connection to a gateway: what it may ask for, and how much at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections import deque
 from collections.abc import Hashable
 from functools import partial
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.embedding.command_calls import ATTACH, CALL, GROUP_STAGE, Request

@@ -4,15 +4,11 @@ Each client gets its own line to the worker, so the worker paces it, reports its
 finishes its watches just as for a client of the folder.
 """
 
-from __future__ import annotations
-
 import pickle
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.interfaces import ProcessLost
 from paxos_ray.embedding.command_calls import (

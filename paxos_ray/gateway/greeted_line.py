@@ -4,13 +4,9 @@ Anyone who can reach the port gets this far, so nothing here unpickles or keeps 
 kilobytes. Health probes share the port, and are recognized by their first bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
-
-from typing_extensions import override
+from typing import NamedTuple, override
 
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.lines.gateway_protocol import (

@@ -1,13 +1,9 @@
 """Routes the requests of all clients to the processes of an island on Ray."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.citizen_directory import CitizenDirectory
 from paxos_ray.client.event_loop import in_thread, set_outcome

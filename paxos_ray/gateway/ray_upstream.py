@@ -1,15 +1,12 @@
 """Finds an island on Ray, and keeps checking that the gateway can reach it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, override
 
 from ray.exceptions import RayError
-from typing_extensions import override
 
 from paxos_ray.client.event_loop import in_thread, set_outcome
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
@@ -49,8 +46,6 @@ UNREACHABLE_AFTER_S = 6.0
 
 _NODE_CHECK_INTERVAL_S = 3.0
 _EMPTY_READ = seal((NOTHING, 0.0, 0, seal([])))  # see `ReplicaReads`
-
-R = TypeVar("R")
 
 
 class RayUpstream(Upstream):
@@ -201,7 +196,7 @@ def _dismiss_clients(channel: Channel) -> None:
     channel.closed = asyncio.get_running_loop().create_future()
 
 
-async def _result(channel: Channel, call: Call[R]) -> R | None:
+async def _result[R](channel: Channel, call: Call[R]) -> R | None:
     """Return a call's result, or None if it fails or is slow."""
     response: asyncio.Future[R] = asyncio.get_running_loop().create_future()
     channel.send(Request.of(call), partial(set_outcome, response))

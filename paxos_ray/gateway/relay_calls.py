@@ -4,8 +4,6 @@ A client on a node chooses its relay itself (see `client.retries`). A gateway do
 clients. After a failover, it fails the calls in flight, and their clients resend them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """Runs a gateway for the `gateway` command."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

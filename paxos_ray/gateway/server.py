@@ -1,7 +1,5 @@
 """Accepts a gateway's connections, and drains them when it stops."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
@@ -122,7 +120,7 @@ class Gateway:
             await _readable(listener)
             try:
                 accepted, (ip, *_) = listener.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 continue
             except OSError:  # too many open files
                 await asyncio.sleep(_ACCEPT_RETRY_DELAY_S)

@@ -1,7 +1,5 @@
 """The interface between a gateway and its island."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

@@ -1,10 +1,8 @@
 """Waits for a replicated object to grant a request, and withdraws abandoned requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Any, ClassVar, Generic, Literal, NamedTuple, Self, TypeVar
+from typing import Any, ClassVar, Literal, NamedTuple, Self
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
@@ -45,8 +43,6 @@ from paxos_ray.wire.errors import (
 )
 from paxos_ray.wire.settings import SESSION_LEAST_MS
 
-T = TypeVar("T")
-
 
 class RequestStatus(NamedTuple):
     """The current state of a request; `payload` is the value that came with the grant."""
@@ -86,7 +82,7 @@ class Request(NamedTuple):
     confirm: StandardCall[Any, Any] | None
 
 
-class RequestSpec(Generic[T]):
+class RequestSpec[T]:
     """Describes how to make, watch, cancel and release one kind of request.
 
     Attributes:
@@ -315,7 +311,7 @@ def _start_holding(spec: RequestSpec[Any], number: int, lease: Lease) -> Steps[N
     note_grant(handle.client.island_id, id.name, id.kind, number)
 
 
-def acquire(spec: RequestSpec[T]) -> Steps[T]:
+def acquire[T](spec: RequestSpec[T]) -> Steps[T]:
     """Make a request, wait for the grant and return its value. See `obtain`."""
     context = current_context.get()
     answer, payload = yield from obtain(spec)
@@ -324,7 +320,7 @@ def acquire(spec: RequestSpec[T]) -> Steps[T]:
     return spec.value(answer, payload)
 
 
-def retry_on_event(
+def retry_on_event[T](
     handle: StandardObject, key: Any, attempt: Callable[[], Steps[T | None]], message: str
 ) -> Steps[T]:
     """Call `attempt` until it returns something other than None.
@@ -341,7 +337,7 @@ def retry_on_event(
     return result
 
 
-def _watch_until(
+def _watch_until[T](
     handle: StandardObject, key: Any, check: Callable[[Change | None], Steps[T | None]]
 ) -> Steps[T]:
     """Call `check` with each event until it returns something other than None.
@@ -367,7 +363,7 @@ def _describe_timeouts(handle: StandardObject, message: str) -> Iterator[None]:
     """Re-raise a timeout as a `TimedOut` that includes the handle and `message`."""
     try:
         yield
-    except (NoQuorum, NotSent, OutcomeUnknown):
+    except NoQuorum, NotSent, OutcomeUnknown:
         raise  # their messages are more specific
     except TimedOut:
         raise timed_out(f"{handle!r}: {message}") from None
@@ -447,7 +443,7 @@ def _cancel(
     """
     try:
         cancel_result = yield from ask(cancel, answer[1])
-    except (OutcomeUnknown, NotHeld):
+    except OutcomeUnknown, NotHeld:
         return SESSION_ENDED
     if cancel_result == "cancelled":
         return WAITING

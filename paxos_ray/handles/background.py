@@ -1,11 +1,9 @@
 """Background calls that clean up after a caller that has stopped waiting."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.response import Response
@@ -15,9 +13,6 @@ from paxos_ray.wire.errors import (
     NoQuorum,
     Overloaded,
 )
-
-T = TypeVar("T")
-
 
 running_tasks: set[Future[object]] = set()
 """The background tasks in progress. The event loop itself does not keep them alive."""
@@ -34,7 +29,7 @@ def in_background(work: Coroutine[Any, Any, object]) -> None:
     task.add_done_callback(running_tasks.discard)
 
 
-async def await_answer(response: Response[T]) -> T:
+async def await_answer[T](response: Response[T]) -> T:
     """Return the call's result, continuing to wait while the island has no majority."""
     while True:
         try:
@@ -43,7 +38,7 @@ async def await_answer(response: Response[T]) -> T:
             continue
 
 
-async def call_until_answered(call: StandardCall[Any, T], *arguments: Any) -> T:
+async def call_until_answered[T](call: StandardCall[Any, T], *arguments: Any) -> T:
     """Make a call, retrying until the island accepts it and returns a result."""
     backoff = Backoff(first_s=0.02, max_s=0.5)
     while True:

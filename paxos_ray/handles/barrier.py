@@ -1,7 +1,5 @@
 """The handle for replicated barriers."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from paxos_ray.handles.acquisition import (

@@ -8,17 +8,14 @@ enforce it at runtime, so `with_keywords` does.
 `durable.calling.method_options` adds the options for durable actors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
-from inspect import Parameter, signature
-from typing import Any, Literal, TypedDict, TypeVar, cast
+from inspect import Parameter
+from typing import Any, Literal, TypedDict, cast
 
 from paxos_ray.client.reads.read_batches import Consistency
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _RAY_ADVICE = {
     "num_returns": ". A call has a single response, so unpack its result: `a, b = actor.method()`"
@@ -36,16 +33,15 @@ class CallOptions(TypedDict, total=False):
     delay_ms: Duration | None
 
 
-def with_keywords(declared: type) -> Callable[[F], F]:
+def with_keywords[F: Callable[..., Any]](declared: type) -> Callable[[F], F]:
     """Return a decorator that enforces a `TypedDict` on a method's `**options`.
 
     The method must take no other parameters. It then behaves as if each key of `declared` were a
     keyword parameter that defaults to None: `help` and `inspect.signature` list the keys, and any
     other keyword raises `TypeError`.
     """
-    # This package does not evaluate annotations, so a `TypedDict` stores them as `ForwardRef`s.
     keywords = {
-        name: Parameter(name, Parameter.KEYWORD_ONLY, default=None, annotation=hint.__forward_arg__)
+        name: Parameter(name, Parameter.KEYWORD_ONLY, default=None, annotation=hint)
         for name, hint in declared.__annotations__.items()
     }
 
@@ -60,7 +56,7 @@ def with_keywords(declared: type) -> Callable[[F], F]:
                     )
             return method(self, **options)
 
-        written = signature(method)
+        written = signature_of(method)
         shown = written.replace(parameters=[written.parameters["self"], *keywords.values()])
         checked.__signature__ = shown  # type: ignore[attr-defined]
         return cast("F", checked)

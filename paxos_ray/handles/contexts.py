@@ -5,8 +5,6 @@ so that a handle can recognize them with `isinstance`. `durable.calling.context_
 interface for actor and run handles.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.handles.sending import Message

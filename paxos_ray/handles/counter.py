@@ -1,10 +1,7 @@
 """The handle for replicated counters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from inspect import signature
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
@@ -12,14 +9,13 @@ from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines import FIRST, Operation
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration, native, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument
 
-T = TypeVar("T")
 
-
-class CounterMethod(Method[T]):
+class CounterMethod[T](Method[T]):
     """A counter method. All its arguments are integers."""
 
     __slots__ = ()
@@ -28,7 +24,7 @@ class CounterMethod(Method[T]):
 
     def _send_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[Any]:
         try:
-            bound = signature(self.remote).bind(*args, **kwargs)
+            bound = signature_of(self.remote).bind(*args, **kwargs)
         except TypeError as error:
             raise InvalidArgument(f"{self._method}: {error}") from None
         bound.apply_defaults()

@@ -1,13 +1,11 @@
 """Takes an item from a queue and settles its delivery at the end of a `with` block."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import weakref
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple
+from typing import Any, NamedTuple
 
 from paxos_ray.client.client import Client
 from paxos_ray.fork_safety import module_lock
@@ -18,7 +16,6 @@ from paxos_ray.handles.standard import StandardCall
 from paxos_ray.handles.steps import Steps, ask
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.machines.errors import NotHeld, format_error
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.retry import Backoff
@@ -32,7 +29,7 @@ _BACKOFF = Backoff(0.1, MAX_PAUSE_MS / 1_000)
 _MAX_REASON_CHARACTERS = 1_000
 
 
-class Taken(NamedTuple, Generic[V]):
+class Taken[V = Any](NamedTuple):
     """An item returned by `Queue.take`.
 
     Attributes:
@@ -50,7 +47,7 @@ class Taken(NamedTuple, Generic[V]):
     attempts: int
 
 
-class TakeRequest(RequestSpec[Taken[V]]):
+class TakeRequest[V = Any](RequestSpec[Taken[V]]):
     """Describes how `Queue.take` requests an item."""
 
     handle: Any  # the `Queue`, without `of`: only `accept` decodes
@@ -116,7 +113,7 @@ class TakingBlock:
     refused_answer: str | None = None  # why the result passed to `answer` could not be stored
 
 
-class Taking(Holding[Taken[V]]):
+class Taking[V = Any](Holding[Taken[V]]):
     """See `Queue.taking`."""
 
     def __init__(

@@ -4,8 +4,6 @@ The check inspects the bytecode of the methods and of the user functions that th
 warns, because it cannot tell how a value is used: a timestamp in a log line is harmless.
 """
 
-from __future__ import annotations
-
 import dis
 import inspect
 import re

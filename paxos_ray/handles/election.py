@@ -1,7 +1,5 @@
 """The handle for replicated elections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire

@@ -1,7 +1,5 @@
 """Base classes for local copies. Each copy follows its object in its own thread."""
 
-from __future__ import annotations
-
 import threading
 import time
 import weakref
@@ -54,7 +52,7 @@ class CopyFollower:
                     if not self._closed:
                         self._follow(self._source)
                 self._end(IslandShutDown("the island was shut down"))
-            except (EntryGone, ObjectReplaced):
+            except EntryGone, ObjectReplaced:
                 continue  # `EntryGone` means that this follower was too slow
             except (TimedOut, Overloaded) as error:
                 self.last_error = error

@@ -5,8 +5,6 @@ same name on that island. Citizens cannot reject such handles, because after a r
 different name, an object's own handles look foreign too. The caller can tell the difference.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from functools import lru_cache

@@ -4,8 +4,6 @@ This module only observes this process's calls and their responses, so it costs 
 a holder that passed `on_lost`, `loss_watch` also watches the island.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,11 +1,9 @@
 """Holds a grant for the duration of a `with` block."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.handles.acquisition import RequestSpec, obtain
@@ -27,10 +25,8 @@ from paxos_ray.wire.errors import (
     Overloaded,
 )
 
-T = TypeVar("T")
 
-
-class Holding(Generic[T]):
+class Holding[T]:
     """A context manager that holds a lock, permits, leadership or a queue item.
 
     Use it as `with lock.held() as token` or with `async with`. It releases the grant on exit.
@@ -137,7 +133,7 @@ class Holding(Generic[T]):
         try:
             try:
                 response = yield from send(call, *arguments)
-            except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, Overloaded):
+            except asyncio.CancelledError, GeneratorExit, KeyboardInterrupt, Overloaded:
                 in_background(call_until_answered(call, *arguments))  # it may not have been sent
                 raise
             yield from answer_to(response)

@@ -1,12 +1,10 @@
 """The client side of idempotency keys. See `machines.replica.idempotency` for the island side."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from functools import cache, partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple
 
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.machines import Operation
@@ -19,9 +17,6 @@ from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
 from paxos_ray.machines.values.checks import Duration, milliseconds, text
 from paxos_ray.wire.errors import InvalidArgument
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 DEFAULT_TTL_MS = 3_600_000
 """How long the island stores a key by default: one hour."""
@@ -160,7 +155,7 @@ def is_unsafe_to_repeat(method: str) -> bool:
     return not declaration_of(method).role.is_repeatable
 
 
-class MethodWithKey(partial[R], Generic[P, R]):
+class MethodWithKey[**P, R](partial[R]):
     """A blocking method that accepts an idempotency key through `options`."""
 
     if TYPE_CHECKING:
@@ -209,7 +204,7 @@ def _call_with(method: Any, key: IdempotencyKey, /, *args: Any, **kwargs: Any) -
     return method.func(handle, *args, **kwargs)
 
 
-class takes_key(Generic[P, R]):  # noqa: N801 - a decorator
+class takes_key[**P, R]:  # noqa: N801 - a decorator
     """Adds `options` to a handle method that consists of several calls.
 
     With a key, the method runs on a copy of the handle that has its `idempotency_key` attribute

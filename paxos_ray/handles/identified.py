@@ -1,7 +1,5 @@
 """Base class for handles that workflows distinguish by their target."""
 
-from __future__ import annotations
-
 
 class Identified:
     """A handle that contributes its `_identifiers` to a step or message digest.

@@ -1,10 +1,8 @@
 """The `Island` methods for accessing objects and the log."""
 
-from __future__ import annotations
-
 from collections import abc
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from paxos_ray import handles
 from paxos_ray.client.client import Client
@@ -19,8 +17,6 @@ from paxos_ray.handles.upgrade_rules import UpgradeRules
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
-
-T = TypeVar("T")
 
 _CONFIGURE_TIMEOUT_S = DefaultLimit(120)
 
@@ -102,7 +98,7 @@ class IslandObjects:
         responses = {counter.name: counter.value.remote() for counter in counters}
         return {name: response.result(limit_s) for name, response in responses.items()}
 
-    def deploy(self, name: str, cls: type[T], /, *args: Any, **kwargs: Any) -> handles.Handle[T]:
+    def deploy[T](self, name: str, cls: type[T], /, *args: Any, **kwargs: Any) -> handles.Handle[T]:
         """Create a replicated object and return its handle.
 
         The class's code is sent to the citizens, and each citizen creates an instance from copies
@@ -164,7 +160,7 @@ class IslandObjects:
         handles.warn_if_not_deterministic(cls)
         return handles.deploy(self._client, name, cls, args, kwargs)
 
-    def upgrade(
+    def upgrade[T](
         self,
         name: str,
         cls: type[T],
@@ -250,7 +246,7 @@ class IslandObjects:
         rules = UpgradeRules(flag("once", once), flag("downgrade", downgrade))
         return handles.upgrade(self._client, name, cls, migrate, rules)
 
-    def get(self, name: str, cls: type[T] | None = None) -> handles.Handle[T]:
+    def get[T](self, name: str, cls: type[T] | None = None) -> handles.Handle[T]:
         """Return a handle to a deployed object.
 
         Args:
@@ -347,7 +343,7 @@ class IslandObjects:
         self._client.write((REGISTRY, "set_quota", (limit,))).result(timeout_s)
 
     @overload
-    def map(self, name: str, *, of: type[T]) -> handles.Map[T]: ...
+    def map[T](self, name: str, *, of: type[T]) -> handles.Map[T]: ...
     @overload
     def map(self, name: str, *, of: object = None) -> handles.Map[Any]: ...
     def map(self, name: str, *, of: object = None) -> handles.Map[Any]:
@@ -482,7 +478,7 @@ class IslandObjects:
         return handles.Barrier(self._client, name)
 
     @overload
-    def queue(
+    def queue[T](
         self, name: str, limit: int | None = None, *, attempts: int | None = None, of: type[T]
     ) -> handles.Queue[T]: ...
     @overload
@@ -526,7 +522,7 @@ class IslandObjects:
         return handles.Sequence(self._client, name)
 
     @overload
-    def list(self, name: str, *, of: type[T]) -> handles.List[T]: ...
+    def list[T](self, name: str, *, of: type[T]) -> handles.List[T]: ...
     @overload
     def list(self, name: str, *, of: object = None) -> handles.List[Any]: ...
     def list(self, name: str, *, of: object = None) -> handles.List[Any]:
@@ -539,7 +535,7 @@ class IslandObjects:
         return handles.List(self._client, name, of)
 
     @overload
-    def set(self, name: str, *, of: type[T]) -> handles.Set[T]: ...
+    def set[T](self, name: str, *, of: type[T]) -> handles.Set[T]: ...
     @overload
     def set(self, name: str, *, of: object = None) -> handles.Set[Any]: ...
     def set(self, name: str, *, of: object = None) -> handles.Set[Any]:

@@ -4,8 +4,6 @@ The renewals bypass flow control and go ahead of the process's unsent writes, wh
 otherwise delay. They continue until a release is answered, because it waits behind those writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 from typing import Any, Final

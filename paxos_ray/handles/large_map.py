@@ -1,7 +1,5 @@
 """The handle for maps with large values."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Any

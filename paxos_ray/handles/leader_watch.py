@@ -1,7 +1,5 @@
 """Watches an election for leader changes."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from paxos_ray.client.live_iterator import OWN, LiveIterator, Notifier, Own

@@ -1,15 +1,12 @@
 """The handle for replicated lists."""
 
-from __future__ import annotations
-
-from typing import Generic
+from typing import Any
 
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.list import List as Machine
-from paxos_ray.machines.values.argument_kinds import V
 
 
-class List(StandardObject, Generic[V]):
+class List[V = Any](StandardObject):
     """A replicated list that grows and shrinks at both ends.
 
     `island.list(name, of=Order)` returns a `List[Order]`.

@@ -1,10 +1,8 @@
 """The result of a query, kept up to date in this process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
@@ -20,8 +18,6 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import IslandShutDown, TimedOut
 
-T = TypeVar("T")
-
 FIRST_ANSWER_TIMEOUT_S = 30.0
 """The default timeout for the first result, in seconds."""
 
@@ -32,7 +28,7 @@ _ANSWER_TIMEOUT_S = 30.0
 _BATCH_ENTRIES = 10_000  # log entries read per batch
 
 
-class LocalAnswer(LocalView, Generic[T]):
+class LocalAnswer[T](LocalView):
     """A query result that is kept up to date in this process.
 
     A query's `local_copy` method returns this object. Reading `value` does not call the island.

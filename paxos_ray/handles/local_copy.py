@@ -1,7 +1,5 @@
 """A copy of a replicated map, kept up to date in this process."""
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import Any
 
@@ -13,7 +11,6 @@ from paxos_ray.handles.follower import CopyFollower, LocalView, ObjectReplaced
 from paxos_ray.handles.typed import Convert, UnreadableValue
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.replica.registry import RETIRED
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration, integer
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import TimedOut
@@ -21,7 +18,7 @@ from paxos_ray.wire.errors import TimedOut
 _BATCH_CHANGES = 10_000  # changes applied per batch
 
 
-class LocalCopy(LocalView, Mapping[str, V]):
+class LocalCopy[V = Any](LocalView, Mapping[str, V]):
     """An in-process copy of a `Map`, returned by `Map.local_copy`.
 
     The copy follows the map in the background, usually within milliseconds. Reading it, as in

@@ -1,7 +1,5 @@
 """Handles for replicated locks and semaphores. Like Python's own, they are context managers."""
 
-from __future__ import annotations
-
 from types import TracebackType
 from typing import Any
 

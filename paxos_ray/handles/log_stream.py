@@ -1,7 +1,5 @@
 """Iterates over the entries in an island's log."""
 
-from __future__ import annotations
-
 import os
 import weakref
 from typing import Any

@@ -1,7 +1,5 @@
 """Watches a grant whose holder passed `on_lost`, and runs that callback."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -28,6 +26,7 @@ from paxos_ray.handles.grants import (
 from paxos_ray.handles.steps import Steps, ask
 from paxos_ray.handles.watch import follow_events
 from paxos_ray.machines.errors import NotHeld, WrongKind
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.retry import spawn
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown, PaxosError
@@ -47,7 +46,7 @@ def check_callback(on_lost: OnLost) -> None:
     """Raise `InvalidArgument` now for a callback that would fail when it is needed."""
     try:
         with suppress(ValueError):  # some built-in functions have no signature
-            inspect.signature(on_lost).bind()
+            signature_of(on_lost).bind()
     except TypeError:
         raise InvalidArgument(
             f"on_lost must be a function that can be called without arguments, not {on_lost!r}"

@@ -1,21 +1,18 @@
 """The handle for replicated maps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Generic
+from typing import Any
 
 from paxos_ray.handles.local_copy import LocalCopy
 from paxos_ray.handles.map_methods import Get, MapIncrement, Transaction
 from paxos_ray.handles.scan import scan_pages
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.map import Map as Machine
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 
 
-class Map(StandardObject, Generic[V]):
+class Map[V = Any](StandardObject):
     """A replicated map from string keys to values, ordered by key.
 
     It supports versions, times to live (TTLs), transactions, and ephemeral keys, which are deleted

@@ -1,20 +1,15 @@
 """Map handle methods that need more than the state machine's annotations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.handles.standard import (
     ChangeMethod,
-    M,
     MachineMethod,
-    P,
     PlainCall,
     QueryMethod,
-    R,
     StandardCall,
     StandardObject,
 )
@@ -23,11 +18,8 @@ from paxos_ray.machines import Context
 from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import InvalidArguments, TooLarge
 from paxos_ray.machines.standard.map import Map as Machine
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.settings import Limits
-
-D = TypeVar("D")
 
 if TYPE_CHECKING:
     from paxos_ray.handles.value_type import ValueType
@@ -35,7 +27,7 @@ if TYPE_CHECKING:
     class _NoType:
         """No map has values of this class, so `_GetCall[_NoType]` only matches `_GetCall[Any]`."""
 
-    class _GetCall(StandardCall[..., Any], Generic[V]):
+    class _GetCall[V](StandardCall[..., Any]):
         """The signatures of `get` for type checkers. For a map without `of`, it returns `Any`."""
 
         @overload  # type: ignore[override]
@@ -49,7 +41,9 @@ if TYPE_CHECKING:
         @overload
         def __call__(self, key: str, *, timeout_s: Duration | None = None) -> V | None: ...
         @overload
-        def __call__(self, key: str, default: D, *, timeout_s: Duration | None = None) -> V | D: ...
+        def __call__[D](
+            self, key: str, default: D, *, timeout_s: Duration | None = None
+        ) -> V | D: ...
         def __call__(self, *args: Any, **kwargs: Any) -> Any: ...
 
         @overload
@@ -57,7 +51,7 @@ if TYPE_CHECKING:
         @overload
         def remote(self, key: str) -> Response[V | None]: ...
         @overload
-        def remote(self, key: str, default: D) -> Response[V | D]: ...
+        def remote[D](self, key: str, default: D) -> Response[V | D]: ...
         def remote(self, *args: Any, **kwargs: Any) -> Any: ...
 
         @overload
@@ -67,11 +61,11 @@ if TYPE_CHECKING:
         @overload
         async def submit(self, key: str) -> Response[V | None]: ...
         @overload
-        async def submit(self, key: str, default: D) -> Response[V | D]: ...
+        async def submit[D](self, key: str, default: D) -> Response[V | D]: ...
         async def submit(self, *args: Any, **kwargs: Any) -> Any: ...
 
 
-class Get(QueryMethod[..., Any], Generic[V]):
+class Get[V = Any](QueryMethod[..., Any]):
     """`Map.get`. With `of`, the default stays in this process and is returned unchanged."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
@@ -102,10 +96,10 @@ class Get(QueryMethod[..., Any], Generic[V]):
         )
 
 
-class MapIncrement(ChangeMethod[P, R]):
+class MapIncrement[**P, R](ChangeMethod[P, R]):
     """`Map.increment`. The island computes the new value, so the client cannot validate it."""
 
-    def __init__(self, function: Callable[Concatenate[M, Context, P], R]) -> None:
+    def __init__[M](self, function: Callable[Concatenate[M, Context, P], R]) -> None:
         super().__init__(function)
         self.has_values = True
 
@@ -119,7 +113,7 @@ class MapIncrement(ChangeMethod[P, R]):
         return super().encode(value_type, args)
 
 
-class Transaction(ChangeMethod[P, R]):
+class Transaction[**P, R](ChangeMethod[P, R]):
     """`Map.transaction`. Its calls are converted as if they were made one by one."""
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:

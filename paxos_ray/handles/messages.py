@@ -1,10 +1,8 @@
 """Access to the waiting and dead messages for a durable actor group or an island's objects."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -32,9 +30,6 @@ from paxos_ray.machines.operations import (
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.machines.standard.backlog import MAX_REVIVED, ListedLetter
 from paxos_ray.machines.values.checks import Duration, integer
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 TIMEOUT_S = DefaultLimit(120)
 """How long the methods in this module and in `Actors` wait for the island."""
@@ -143,12 +138,12 @@ class Messages:
     def _ask(self) -> StoreReader:
         return StoreReader(self._object, self._read)
 
-    def _read(self, query: Query[T], timeout_s: Duration = TIMEOUT_S) -> T:
+    def _read[T](self, query: Query[T], timeout_s: Duration = TIMEOUT_S) -> T:
         limit_s = limit_of(timeout_s)
         answer: T = self._client.read(self._with_own_kind(query), limit_s).result(limit_s)
         return answer
 
-    def _write(self, method: ChangeMethod[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def _write[**P, T](self, method: ChangeMethod[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         change = change_of(self._object, method, *args, **kwargs)
         feature_level.require(self._client, level_of(change))
         result: T = self._client.write(self._with_own_kind(change)).result(TIMEOUT_S)

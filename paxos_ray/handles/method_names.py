@@ -5,8 +5,6 @@ that omits `functools.wraps`. Neither a handle nor a function has a reference to
 module searches all classes in the process, once per function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from inspect import getattr_static

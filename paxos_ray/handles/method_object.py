@@ -1,10 +1,8 @@
 """A bound method with additional call forms, such as `start` and `start.remote`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import MethodType
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, overload
 
 
 class MethodObject:
@@ -35,10 +33,7 @@ class MethodObject:
         return hash(self._plain)
 
 
-M = TypeVar("M", bound=MethodObject)
-
-
-class MethodWithForms(Generic[M]):
+class MethodWithForms[M: MethodObject]:
     """A descriptor that returns a `MethodObject`, created by `bind`, on instances.
 
     Access through the class still returns the plain `function`, because stored pickles refer to it.

@@ -7,13 +7,11 @@ and sends the operation. Subclasses implement these stages: `_operation`, `_with
 with a method's commit.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, Unpack
 
 from paxos_ray import real_time
 from paxos_ray.client import feature_level
@@ -50,8 +48,6 @@ from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, Paxo
 if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
 
-T = TypeVar("T")
-
 
 class Callee(NamedTuple):
     """The target of a method call.
@@ -65,7 +61,7 @@ class Callee(NamedTuple):
     actor: str = ""
 
 
-class Method(Identified, Generic[T]):
+class Method[T](Identified):
     """A method of a replicated object.
 
     Calling it blocks until the result arrives, for up to `timeout_s` seconds. `remote(…)` returns a

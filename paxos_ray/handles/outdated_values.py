@@ -5,8 +5,6 @@ as equal to a new one but is stored differently. The result of a comparison does
 a process occasionally reads the stored values: a set's oldest members, or a map's compared keys.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

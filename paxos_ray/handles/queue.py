@@ -1,8 +1,6 @@
 """The handle for replicated queues."""
 
-from __future__ import annotations
-
-from typing import Any, Generic
+from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
@@ -27,7 +25,6 @@ from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardCall
 from paxos_ray.handles.steps import Steps, answer_to, ask, send, wait, wait_async
 from paxos_ray.machines.errors import OperationFailed, QueueFull
 from paxos_ray.machines.standard.queue import Queue as Machine
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import NoQuorum, OutcomeUnknown, TimedOut
@@ -37,7 +34,7 @@ class PutUnanswered(TimedOut, OutcomeUnknown):
     """The island did not respond to `put` in time. The item may have been added, or may yet be."""
 
 
-class Queue(GrantingHandle, Generic[V]):
+class Queue[V = Any](GrantingHandle):
     """A replicated priority queue.
 
     Each item is taken by one client and removed when that client acknowledges it.

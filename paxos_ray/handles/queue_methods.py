@@ -4,8 +4,6 @@ Item IDs, tickets and request numbers all start at 1, and programs rely on that.
 numbers therefore have their own types. IDs are plain integers because programs store them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
@@ -15,11 +13,8 @@ from paxos_ray.handles.deliveries import Taken, block_of, reason_of
 from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.standard import (
     ChangeMethod,
-    M,
     MachineMethod,
-    P,
     QueryMethod,
-    R,
     StandardCall,
     StandardObject,
 )
@@ -46,7 +41,7 @@ class RequestNumber(Ticket):
     __slots__ = ()
 
 
-class QueueMethod(MachineMethod[P, R]):
+class QueueMethod[**P, R](MachineMethod[P, R]):
     """A method that converts its arguments with `operation`, and its result with `decoder`."""
 
     @overload
@@ -76,15 +71,15 @@ class QueueMethod(MachineMethod[P, R]):
         return partial(convert_values, returns, convert=partial(_decode_value, queue))
 
 
-class QueueChange(QueueMethod[P, R], ChangeMethod[P, R]):
+class QueueChange[**P, R](QueueMethod[P, R], ChangeMethod[P, R]):
     """A `QueueMethod` that changes the queue."""
 
 
-class QueueQuery(QueueMethod[P, R], QueryMethod[P, R]):
+class QueueQuery[**P, R](QueueMethod[P, R], QueryMethod[P, R]):
     """A read-only `QueueMethod`."""
 
 
-class DeliveryMethod(QueueChange[P, R]):
+class DeliveryMethod[**P, R](QueueChange[P, R]):
     """A method that ends or renews a delivery.
 
     It also accepts the result of `take`, and notifies the `with queue.taking()` block that holds
@@ -93,7 +88,7 @@ class DeliveryMethod(QueueChange[P, R]):
 
     if TYPE_CHECKING:  # here, `P` has only the parameters after the delivery
 
-        def __init__(self, function: Callable[Concatenate[M, Context, int, P], R]) -> None: ...
+        def __init__[M](self, function: Callable[Concatenate[M, Context, int, P], R]) -> None: ...
 
         def __get__(  # type: ignore[override]
             self, handle: StandardObject, owner: type
@@ -115,7 +110,7 @@ class DeliveryMethod(QueueChange[P, R]):
         return operation
 
 
-class TakeMethod(QueueChange[P, R]):
+class TakeMethod[**P, R](QueueChange[P, R]):
     """A method that returns `(taken, ticket, item)`."""
 
     def decoder(self, queue: StandardObject) -> Convert:
@@ -128,7 +123,7 @@ class TakeMethod(QueueChange[P, R]):
         return decode
 
 
-class TicketsQuery(QueueQuery[P, R]):
+class TicketsQuery[**P, R](QueueQuery[P, R]):
     """A query whose result rows start with a ticket."""
 
     def decoder(self, queue: StandardObject) -> Convert:
@@ -136,7 +131,7 @@ class TicketsQuery(QueueQuery[P, R]):
         return lambda rows: [(Ticket(number), *rest) for number, *rest in rows]
 
 
-class StateQuery(QueueQuery[P, R]):
+class StateQuery[**P, R](QueueQuery[P, R]):
     """`Queue.state`."""
 
     def decoder(self, queue: StandardObject) -> Convert:
@@ -144,7 +139,7 @@ class StateQuery(QueueQuery[P, R]):
         return lambda state: (TAKEN, _decode_item(queue, state[1])) if state[0] == TAKEN else state
 
 
-class CancelMethod(QueueChange[P, R]):
+class CancelMethod[**P, R](QueueChange[P, R]):
     """`Queue.cancel`. For a plain integer, the island first checks that it is not an item ID."""
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
@@ -164,7 +159,7 @@ class CancelMethod(QueueChange[P, R]):
         return _encode_operation(queue, self._checking_cancel, args)
 
 
-class RequestMethod(QueueChange[P, R]):
+class RequestMethod[**P, R](QueueChange[P, R]):
     """`Queue.request`. Without `keep_ms`, the request belongs to the caller's session."""
 
     def __set_name__(self, owner: type[StandardObject], name: str) -> None:
@@ -183,7 +178,7 @@ class RequestMethod(QueueChange[P, R]):
         return RequestNumber
 
 
-class _QueueCall(StandardCall[P, R]):
+class _QueueCall[**P, R](StandardCall[P, R]):
     """A `QueueMethod` bound to a handle."""
 
     __slots__ = ("_queue", "_queue_method")

@@ -1,7 +1,5 @@
 """The handle for replicated rate limiters. `machines.standard.rate_limiter` has the rules."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from inspect import getattr_static
 from math import inf
@@ -19,7 +17,7 @@ from paxos_ray.handles.acquisition import (
     obtain,
 )
 from paxos_ray.handles.rate_values import plain_arguments
-from paxos_ray.handles.standard import ChangeMethod, P, QueryMethod, R, StandardCall
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardCall
 from paxos_ray.handles.steps import NotSent, Steps, answer_to, ask, has_time, send, wait, wait_async
 from paxos_ray.machines.errors import InvalidArguments, NotHeld
 from paxos_ray.machines.level import Feature
@@ -47,7 +45,7 @@ class Rate(NamedTuple):
     period_s: Duration
 
 
-class _TakesPeriod(ChangeMethod[P, R]):
+class _TakesPeriod[**P, R](ChangeMethod[P, R]):
     """A method with amounts or durations, some of which need `Feature.SEVERAL_QUOTAS`.
 
     Pickled methods refer to this class by name.
@@ -61,12 +59,12 @@ class _TakesPeriod(ChangeMethod[P, R]):
     def level_for(self, arguments: tuple[Any, ...]) -> int:
         try:
             EarlierForms.changes[self.name].check(arguments)
-        except (InvalidArguments, KeyError):
+        except InvalidArguments, KeyError:
             return Feature.SEVERAL_QUOTAS
         return Feature.RATE_LIMITERS
 
 
-class _AwaitsOffer(ChangeMethod[P, R]):
+class _AwaitsOffer[**P, R](ChangeMethod[P, R]):
     """A form of `acquire`, whose errors name the method that the user called."""
 
     def arguments(self, client: Client, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -264,7 +262,7 @@ class RateGrant:
                 yield from ask(self._limiter._settle, self._receipt, used)  # noqa: SLF001
             except NotHeld:  # the limiter was retired
                 return
-            except (NotSent, OutcomeUnknown):
+            except NotSent, OutcomeUnknown:
                 if not (yield from has_time()):
                     raise
             else:

@@ -3,8 +3,6 @@
 The state machine checks them again, but its errors are replicated and cannot quote the value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any

@@ -5,8 +5,6 @@ Before rejecting a message, the sender queries the island again, since the code 
 the island cannot describe the recipient, the message is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, NamedTuple
 

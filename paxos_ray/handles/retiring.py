@@ -1,7 +1,5 @@
 """Deletes an object by name, including the kinds that are stored in maps with other names."""
 
-from __future__ import annotations
-
 from paxos_ray.client.client import Client
 from paxos_ray.handles.large_map import LargeMap
 from paxos_ray.handles.map import Map

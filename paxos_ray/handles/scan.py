@@ -1,17 +1,13 @@
 """Iterates over a collection, one page at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-
-ReadPage = Callable[[Any], tuple[list[T], Any]]
+type ReadPage[T] = Callable[[Any], tuple[list[T], Any]]
 """Takes a cursor (initially None) and returns the entries and the next cursor (finally None)."""
 
 
-def scan_pages(read: ReadPage[T]) -> Iterator[T]:
+def scan_pages[T](read: ReadPage[T]) -> Iterator[T]:
     """Yield the entries of all pages, reading each page when the previous one is exhausted."""
     entries, cursor = read(None)
     yield from entries

@@ -1,7 +1,5 @@
 """Implements `method.send(…)`, which sends a call as a message from a program or a method."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any, NamedTuple

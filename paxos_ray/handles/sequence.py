@@ -1,7 +1,5 @@
 """The handle for replicated sequences."""
 
-from __future__ import annotations
-
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.sequence import Sequence as Machine
 from paxos_ray.released_names import keep_names

@@ -1,21 +1,18 @@
 """The handle for replicated sets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, Generic
+from typing import Any
 
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.scan import scan_pages
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardObject
 from paxos_ray.machines.standard.page_limit import PAGE_BYTES, PAGE_ENTRIES
 from paxos_ray.machines.standard.set import Set as Machine
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 
 
-class Set(StandardObject, Generic[V]):
+class Set[V = Any](StandardObject):
     """A replicated set that preserves insertion order.
 
     `island.set(name, of=Order)` returns a `Set[Order]`.

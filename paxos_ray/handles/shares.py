@@ -1,7 +1,5 @@
 """Distributes numbered work partitions across live processes."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ their parameters, results and docstrings from the machine. Type checkers see the
 invalid arguments are rejected before anything is sent.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from copy import copy
@@ -17,10 +15,7 @@ from typing import (
     Any,
     ClassVar,
     Concatenate,
-    Generic,
-    ParamSpec,
     Self,
-    TypeVar,
     overload,
 )
 
@@ -31,14 +26,14 @@ from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.outdated_values import Comparison, check_comparable, is_comparison
-from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values
+from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values, is_value
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import Context, Operation, Standard
 from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import qualified
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.method_spec import MethodSpec
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.convert import is_about_model
 
@@ -46,9 +41,6 @@ if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
     from paxos_ray.handles.value_type import ValueType
 
-M = TypeVar("M")  # the machine; with `Any` in its place, pyright loses the type of its values
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _TIMEOUT_PARAMETER = inspect.Parameter(
     "timeout_s", inspect.Parameter.KEYWORD_ONLY, default=None, annotation="Duration | None"
@@ -124,7 +116,7 @@ class StandardObject(Watchable, Identified):
         return replace(change, event=convert_values(annotation, change.event, self._decode))
 
 
-class MachineMethod(Generic[P, R]):
+class MachineMethod[**P, R]:
     """A descriptor that exposes a state machine method on a handle as a `StandardCall`."""
 
     reads: ClassVar[bool]
@@ -136,7 +128,7 @@ class MachineMethod(Generic[P, R]):
         self.name = function.__name__
         self.wire_name = self.name
         self.__doc__ = function.__doc__
-        signature = inspect.signature(function, eval_str=True)
+        signature = signature_of(function)
         implicit = 1 if self.reads else 2  # callers pass neither `self` nor `context`
         parameters = list(signature.parameters.values())[implicit:]
         self.__signature__ = signature.replace(parameters=parameters)
@@ -181,7 +173,9 @@ class MachineMethod(Generic[P, R]):
         plain = list(args)
         parameters = list(self.__signature__.parameters.values())
         for index, parameter in enumerate(parameters[: len(args)]):
-            name = parameter.name if parameter.annotation is V else f"one of the {parameter.name}"
+            name = (
+                parameter.name if is_value(parameter.annotation) else f"one of the {parameter.name}"
+            )
             encode = partial(value_type.encode, name=f"{self.name}: {name}")
             plain[index] = convert_values(parameter.annotation, args[index], encode)
         returns = self.__signature__.return_annotation
@@ -205,25 +199,25 @@ PlainCall = tuple[MachineMethod[Any, Any], tuple[Any, ...], Convert]
 """A method, plain arguments for it, and the function that decodes its result."""
 
 
-class ChangeMethod(MachineMethod[P, R]):
+class ChangeMethod[**P, R](MachineMethod[P, R]):
     """A method that changes the object. It goes through the log and is applied exactly once."""
 
     reads = False
 
-    def __init__(self, function: Callable[Concatenate[M, Context, P], R]) -> None:
+    def __init__[M](self, function: Callable[Concatenate[M, Context, P], R]) -> None:
         super().__init__(function)
 
 
-class QueryMethod(MachineMethod[P, R]):
+class QueryMethod[**P, R](MachineMethod[P, R]):
     """A read-only method. It is linearizable unless `options(consistency=…)` relaxes that."""
 
     reads = True
 
-    def __init__(self, function: Callable[Concatenate[M, P], R]) -> None:
+    def __init__[M](self, function: Callable[Concatenate[M, P], R]) -> None:
         super().__init__(function)
 
 
-class StandardCall(Method[R], Generic[P, R]):
+class StandardCall[**P, R](Method[R]):
     """A method of a standard object.
 
     Calling it waits up to `timeout_s` seconds for the result, as in
@@ -295,7 +289,7 @@ class StandardCall(Method[R], Generic[P, R]):
         return (self._object, self._method, arguments), level
 
 
-class _TypedCall(StandardCall[P, R]):
+class _TypedCall[**P, R](StandardCall[P, R]):
     """A method of a handle with `of`, which encodes arguments and decodes results.
 
     The decoder depends on the arguments, so each call uses its own copy of this object.

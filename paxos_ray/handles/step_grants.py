@@ -5,8 +5,6 @@ returns. This module only observes this process's calls and their responses. It 
 island.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import lru_cache, partial
 from typing import Any, NamedTuple

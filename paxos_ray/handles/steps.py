@@ -8,12 +8,10 @@ allowed at least `client.live_iterator.ANSWER_S` to respond to the call itself. 
 with little time left could report failure even though it succeeded.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos_ray.client.feature_level import MAX_LOOP_BLOCK_S
 from paxos_ray.client.interfaces import ArgumentFailed
@@ -28,8 +26,6 @@ from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import IslandError, IslandShutDown, Overloaded, TimedOut
 
-T = TypeVar("T")
-
 
 class NotSent(TimedOut):
     """The timeout expired before the call could be sent, so the call had no effect."""
@@ -43,11 +39,11 @@ class WaitStep(NamedTuple):
     arguments: tuple[Any, ...]
 
 
-Steps = Generator[WaitStep | None, Any, T]
+type Steps[T] = Generator[WaitStep | None, Any, T]
 """A generator that yields steps and receives their results. Yielding None gets the `Deadline`."""
 
 
-def wait(steps: Steps[T], timeout_s: Duration | None) -> T:
+def wait[T](steps: Steps[T], timeout_s: Duration | None) -> T:
     """Run the steps in this thread and return the generator's result.
 
     Any exception from a step, such as `TimedOut` or `KeyboardInterrupt`, is thrown into the
@@ -68,7 +64,7 @@ def wait(steps: Steps[T], timeout_s: Duration | None) -> T:
         return value
 
 
-async def wait_async(steps: Steps[T], timeout_s: Duration | None) -> T:
+async def wait_async[T](steps: Steps[T], timeout_s: Duration | None) -> T:
     """Async version of `wait`. Task cancellation is also thrown into the generator."""
     deadline = Deadline(limit_of(timeout_s))
     try:
@@ -131,7 +127,7 @@ def _answer_timeout_s(deadline: Deadline) -> float | None:
     return at_least_answer_time(deadline.timeout_s())
 
 
-async def _result(response: Response[T], limit_s: float | None) -> T:
+async def _result[T](response: Response[T], limit_s: float | None) -> T:
     """Async version of `Response.result`."""
     try:
         async with asyncio.timeout(limit_s):

@@ -4,18 +4,13 @@ The values are wherever the type variable `V` appears in the state machine's ann
 checkers read the same annotations, so they agree with the conversion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from types import NoneType, UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin
 
 from paxos_ray.client.response import Response
-from paxos_ray.machines.values.argument_kinds import V
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import PaxosError, TimedOut
-
-T = TypeVar("T")
 
 Convert = Callable[[Any], Any]
 
@@ -34,9 +29,14 @@ class UnreadableValue(PaxosError, ValueError):
         self.stored = stored
 
 
+def is_value(annotation: Any) -> bool:
+    """Return whether an annotation is `V`, the type parameter for a collection's values."""
+    return isinstance(annotation, TypeVar) and annotation.__name__ == "V"
+
+
 def has_values(annotation: Any) -> bool:
     """Return whether `V` occurs in an annotation."""
-    return annotation is V or any(map(has_values, get_args(annotation)))
+    return is_value(annotation) or any(map(has_values, get_args(annotation)))
 
 
 def convert_values(annotation: Any, value: Any, convert: Convert) -> Any:
@@ -44,7 +44,7 @@ def convert_values(annotation: Any, value: Any, convert: Convert) -> Any:
 
     A part that does not have the declared shape is left for argument validation to reject.
     """
-    if annotation is V:
+    if is_value(annotation):
         return convert(value)
     if not has_values(annotation) or not isinstance(value, list | tuple):
         return value
@@ -58,7 +58,7 @@ def convert_values(annotation: Any, value: Any, convert: Convert) -> Any:
     return [convert_values(parts[0], part, convert) for part in value]
 
 
-class DecodedResponse(Response[T]):
+class DecodedResponse[T](Response[T]):
     """Wraps the response `plain` and lazily applies `decode` to its result."""
 
     __slots__ = ("_decode", "_plain")

@@ -1,7 +1,5 @@
 """Checks an upgrade against the object's earlier classes and migrations."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,10 +4,7 @@ A value is stored as pydantic dumps it in Python mode, keyed by field name. It i
 can be read back intact. Only handles with `of` import this module.
 """
 
-from __future__ import annotations
-
 import dataclasses
-import inspect
 from collections import deque
 from collections.abc import Mapping
 from enum import Enum
@@ -19,6 +16,7 @@ from pydantic_core import to_jsonable_python
 
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.machines.errors import InvalidArguments, format_error
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import native
 from paxos_ray.machines.values.digest import same
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, normalized
@@ -31,7 +29,7 @@ _MAX_PROBLEMS_SHOWN = 5
 
 # Not strict, because a strict type rejects the stored form of its own enums and dataclasses.
 _READ_OPTIONS: dict[str, Any] = {"strict": False}
-if "by_name" in inspect.signature(TypeAdapter.validate_python).parameters:  # pydantic 2.11
+if "by_name" in signature_of(TypeAdapter.validate_python).parameters:  # pydantic 2.11
     _READ_OPTIONS["by_name"] = True
 
 

@@ -1,7 +1,5 @@
 """Iterates over the events that an object publishes."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ Ray imports this module in every process that calls a host, so the host's own co
 when the host starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os
@@ -192,10 +190,10 @@ class Host:
         except OSError:  # no port is free, so callers use Ray
             return None
 
-    async def _serve(self, process: Process) -> None:
+    async def _serve(self, process: "Process") -> None:
         try:
             await self._service.run(process)
-        except (IslandShutDown, UnknownObject):
+        except IslandShutDown, UnknownObject:
             pass  # the island or group stopped before this host could join
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, os._exit, 0)

@@ -1,7 +1,5 @@
 """The process in which `durable.source.second_import` imports an application twice."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

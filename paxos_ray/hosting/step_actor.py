@@ -1,7 +1,5 @@
 """The Ray actor for a detached step attempt, and code to start, watch and kill it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -68,7 +66,7 @@ class DetachedStep:
     available.
     """
 
-    def __init__(self, island: str, credentials: Credentials, job: StepJob) -> None:
+    def __init__(self, island: str, credentials: Credentials, job: "StepJob") -> None:
         self._arguments = island, credentials, job
         self._actor = ray.get_runtime_context().current_actor
         self._actor.run.remote()

@@ -5,8 +5,6 @@ actor cannot call its own `run` method before Ray lists it as alive. A step that
 must wait for Ray instead: behind a network partition, its process may still be writing files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -78,7 +76,7 @@ class StartWatch:
                 return False
             if not (await actor_record(actor)).is_pending:  # it started during the probe
                 return False
-        except (RayError, KeyError, OSError):  # Ray's control service is down or has no record
+        except RayError, KeyError, OSError:  # Ray's control service is down or has no record
             return False
         self._steps.note(self._tag, avoided)
         return True

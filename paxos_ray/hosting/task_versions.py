@@ -9,8 +9,6 @@ stops its tasks. Ray retains the files for detached actors, and deletes them whe
 actor is left.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

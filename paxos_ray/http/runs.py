@@ -3,7 +3,7 @@
 import json
 from collections.abc import AsyncGenerator, Mapping
 from datetime import datetime
-from typing import Any, Final, Generic, Literal, NamedTuple, TypeVar, Union
+from typing import Any, Final, Literal, NamedTuple, Union
 
 from pydantic import BaseModel, Field
 
@@ -22,8 +22,6 @@ from paxos_ray.http.signatures import Signature, plain
 from paxos_ray.http.tenant_keys import TenantKeys
 from paxos_ray.http.waiting import within
 
-R = TypeVar("R")
-
 PING_INTERVAL_S = 15.0
 """An idle stream sends a comment at this interval, so that proxies keep it open."""
 
@@ -33,7 +31,7 @@ EVENT_ID: Final = r"^[0-9]{1,18}(-[a-z]+)?$"
 RECONNECT: Final = b"retry: 1000\n\n"
 
 
-class Status(BaseModel, Generic[R]):
+class Status[R](BaseModel):
     """The status of a run."""
 
     id: str
@@ -46,7 +44,7 @@ class Status(BaseModel, Generic[R]):
     error: Problem | None = Field(description="Why the run failed or its result cannot be shown.")
 
 
-class StatusWithProgress(Status[R], Generic[R]):
+class StatusWithProgress[R](Status[R]):
     """A run's status and progress."""
 
     latest_output: Any = Field(
@@ -135,7 +133,7 @@ class Runs(NamedTuple):
         waits = waits_of(status)
         return StatusWithProgress(**dict(described), latest_output=output, waits_for=waits)
 
-    async def events(self, run: Run[Any], after: int) -> AsyncGenerator[bytes, None]:
+    async def events(self, run: Run[Any], after: int) -> AsyncGenerator[bytes]:
         """Yield the events after an offset, ending with `end` or `gone`.
 
         An island error cuts the stream short. The client sees the error when it reconnects.

@@ -5,20 +5,30 @@ every type allowed at one location in a value, and the actual value selects amon
 """
 
 import dataclasses
-import inspect
 import sys
 import typing
+from annotationlib import Format, get_annotations
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import cached_property, lru_cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import typing_extensions
 from pydantic import BaseModel
 from pydantic.dataclasses import is_pydantic_dataclass, rebuild_dataclass
-from typing_extensions import get_type_hints, is_typeddict
+from typing_extensions import is_typeddict
 
 from paxos_ray import InvalidArgument, TenantKey
 from paxos_ray.fork_safety import renew_property_locks
@@ -86,7 +96,7 @@ class Shape:
             fits = self._collections
         return not fits and not any(each.origin in (Any, object) for each in self._types)
 
-    def of_item(self, items: Collection[Any], index: int) -> "Shape":
+    def of_item(self, items: Collection[Any], index: int) -> Shape:
         """Return the shape of an item in a list, set or tuple.
 
         All items have the same shape unless `has_tuples` is true.
@@ -111,11 +121,11 @@ class Shape:
         return self._longest_tuple > 0
 
     @cached_property
-    def of_names(self) -> "Shape":
+    def of_names(self) -> Shape:
         """The shape of a dict's keys."""
         return _shape_of(*(name for each in self._mappings for name in each.arguments[:1]))
 
-    def of_entries(self, entries: Mapping[Any, Any]) -> tuple[Mapping[str, "Shape"], "Shape"]:
+    def of_entries(self, entries: Mapping[Any, Any]) -> tuple[Mapping[str, Shape], Shape]:
         """Return the shapes of a dict's named fields, and the shape of its other values."""
         records = self._typed_dicts
         if len(records) > 1:
@@ -128,7 +138,7 @@ class Shape:
             self._entries[name] = fields, _shape_of(*others)
         return self._entries[name]
 
-    def of_fields(self, cls: type) -> Mapping[str, "Shape"]:
+    def of_fields(self, cls: type) -> Mapping[str, Shape]:
         """Return the attribute shapes of a model, dataclass or named tuple class."""
         if cls not in self._fields:
             generic = [each for each in self._types if each.arguments and each.origin is cls]
@@ -257,15 +267,6 @@ def _resolved(annotation: Any, owner: Any) -> Any:
         return Any  # for example, a local class, whose instances still expose their fields
 
 
-def _annotations_of(cls: type) -> dict[str, Any]:
-    if sys.version_info >= (3, 14):  # annotations are evaluated here, and a name may be undefined
-        from annotationlib import Format
-
-        return inspect.get_annotations(cls, format=Format.FORWARDREF)
-    else:  # noqa: RET505 - type checkers skip a version's branch only in this form
-        return inspect.get_annotations(cls)
-
-
 def _hints_of(generic: _Type) -> dict[str, Any]:
     variables = getattr(generic.origin, "__parameters__", ())
     hints = _own_hints(generic.origin)
@@ -279,7 +280,7 @@ def _own_hints(cls: type) -> dict[str, Any]:
     hints = {}
     for base in reversed(cls.__mro__):
         if base is not BaseModel:
-            for name, hint in _annotations_of(base).items():
+            for name, hint in get_annotations(base, format=Format.FORWARDREF).items():
                 if name not in fields:  # pydantic resolves its fields, even in local classes
                     hints[name] = _resolved(hint, base)
     for base in getattr(cls, "__orig_bases__", ()):

@@ -17,6 +17,7 @@ from paxos_ray import InvalidArgument, RateGrant
 from paxos_ray.http.problems import NotJson
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.tenant_keys import TenantKeys, is_blank
+from paxos_ray.machines.pickling.annotations import signature_of
 
 log = logging.getLogger("paxos_ray")
 
@@ -34,7 +35,7 @@ class Signature:
             raise InvalidArgument(f"the annotations of {name} cannot be read: {error}") from None
         fields: dict[str, Any] = {}
         self._defaults: dict[str, Any] = {}
-        for parameter in list(inspect.signature(function).parameters.values())[1:]:
+        for parameter in list(signature_of(function).parameters.values())[1:]:
             if parameter.name == "_ray_trace_ctx":  # added by `ray.remote`
                 continue
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from copy import copy
 from functools import cached_property, lru_cache
 from types import NoneType
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple
 
 from fastapi.exceptions import RequestValidationError
 from pydantic import BaseModel, TypeAdapter, ValidationError, WrapValidator
@@ -19,8 +19,6 @@ from pydantic import BaseModel, TypeAdapter, ValidationError, WrapValidator
 from paxos_ray import InvalidArgument
 from paxos_ray.http.bodies import MAX_DEPTH
 from paxos_ray.http.shapes import COLLECTIONS, MARK, Shape
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -247,7 +245,7 @@ def _unreachable(value: object, place: _Place) -> InvalidArgument:
     )
 
 
-def _copy_without_caches(instance: T) -> T:
+def _copy_without_caches[T](instance: T) -> T:
     """Copy an instance and clear its cached properties.
 
     A validator may have read a cached property that is derived from a key.

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Coroutine
 from contextlib import aclosing, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from fastapi.responses import StreamingResponse
 from starlette.requests import ClientDisconnect
@@ -11,10 +11,8 @@ from starlette.types import Receive, Scope, Send
 
 from paxos_ray import TimedOut
 
-T = TypeVar("T")
 
-
-async def within(timeout_s: float, work: Awaitable[T]) -> T:
+async def within[T](timeout_s: float, work: Awaitable[T]) -> T:
     """Await `work`. Raises `TimedOut`, which is distinct from a method's `TimeoutError`."""
     try:
         async with asyncio.timeout(timeout_s) as limit:
@@ -25,7 +23,7 @@ async def within(timeout_s: float, work: Awaitable[T]) -> T:
     raise TimedOut(f"no answer within {timeout_s:g} s")
 
 
-async def while_connected(receive: Receive, work: Coroutine[Any, Any, T]) -> T:
+async def while_connected[T](receive: Receive, work: Coroutine[Any, Any, T]) -> T:
     """Await `work`. Raises `ClientDisconnect` if the client disconnects first."""
 
     async def listen() -> None:
@@ -53,7 +51,7 @@ class EventStream(StreamingResponse):
 
     media_type = "text/event-stream"
 
-    def __init__(self, events: AsyncGenerator[bytes, None]) -> None:
+    def __init__(self, events: AsyncGenerator[bytes]) -> None:
         headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
         super().__init__(events, headers=headers)
         self._events = events

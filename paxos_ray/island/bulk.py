@@ -5,14 +5,12 @@ has changed since it was listed, so the user can take as long as needed to confi
 skips runs that others depend on. See `machines.actors.runs.dependencies`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from sys import maxsize
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from paxos_ray.client import blocking
 from paxos_ray.client.progress import display
@@ -41,8 +39,6 @@ from paxos_ray.machines.standard.page_limit import PAGE_ENTRIES
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.retry import Backoff, Deadline
 from paxos_ray.wire.errors import InvalidArgument, TimedOut
-
-T = TypeVar("T")
 
 RUNS_AT_ONCE: Final = 100
 
@@ -115,7 +111,7 @@ class ListedRequests(RunRequests):
         self.listed = listed
         self._lacks_hosts = lacks_hosts
 
-    async def _write(self, operation: calls.Change[T]) -> T:
+    async def _write[T](self, operation: calls.Change[T]) -> T:
         group, method, arguments = operation
         if method == wire_name(Store.free_keys):  # the run is gone by then
             return await super()._write(operation)
@@ -327,7 +323,7 @@ class Bulk:
             )
         except _RunSkipped as left:
             return str(left)
-        except (_Changed, UnknownRun):
+        except _Changed, UnknownRun:
             result = False
         except (WrongRunState, UnknownMethod, InvalidArgument) as error:
             self.tally.refused.append((run, error))

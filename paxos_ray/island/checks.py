@@ -1,7 +1,5 @@
 """Validation for `launch`, `scale`, `autoscale` and `renew`, and launch warnings."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 import warnings

@@ -5,8 +5,6 @@ coordinator still runs the earlier release. This module therefore uses only call
 coordinator understands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Keeps `launch` from returning before the deputies are ready to take over."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from typing import cast

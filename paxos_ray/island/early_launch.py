@@ -4,8 +4,6 @@ This is only an optimization. The coordinator adopts these actors when it founds
 launches any that are missing. See `coordinator.membership.early_citizens`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from concurrent.futures import Future

@@ -3,8 +3,6 @@
 An event that cannot be recorded is dropped, so that it does not fail the operation.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ take days. The last quarter is therefore reserved for tenants with few queued ru
 from the store, so the rule holds across any number of servers and across restarts.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from sys import maxsize

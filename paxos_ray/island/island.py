@@ -4,8 +4,6 @@ The administrative methods import their modules lazily. Most processes only call
 objects, and their first call should not wait for the citizen and storage code to load.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -131,7 +129,7 @@ class Island(IslandActors):
                 raise TimedOut(f"island {self.name!r} did not elect a leader in {timeout_s:g} s")
             news = progress.news
 
-    def status(self, *, digests: bool = False, timeout_s: Duration = 30.0) -> IslandStatus:
+    def status(self, *, digests: bool = False, timeout_s: Duration = 30.0) -> "IslandStatus":
         """Return the status of the island and each of its citizens.
 
         Args:
@@ -185,7 +183,7 @@ class Island(IslandActors):
         """
         return read_events(self._control, Deadline(seconds_of(timeout_s)))
 
-    def settled(self, timeout_s: Duration = 30.0) -> IslandStatus:
+    def settled(self, timeout_s: Duration = 30.0) -> "IslandStatus":
         """Wait until the island is at its target size and all citizens are in sync.
 
         Citizens are in sync when they have applied the same entries, which may never happen while
@@ -436,7 +434,7 @@ class Island(IslandActors):
         label_selector: Mapping[str, str] | None = None,
         timeout_s: Duration = 120.0,
         progress: bool | None = None,
-    ) -> Prospect:
+    ) -> "Prospect":
         """Rebuild the island from its surviving citizens.
 
         See `paxos_ray.recover` for details and exceptions.
@@ -472,7 +470,7 @@ class Island(IslandActors):
         timeout_s: Duration = 120.0,
         progress: bool | None = None,
         encrypt_to: str | Sequence[str] | None = None,
-    ) -> Backup:
+    ) -> "Backup":
         """Write the island's entire state to a file while the island keeps running.
 
         The backup contains every write acknowledged before this call. To restore it, pass it to

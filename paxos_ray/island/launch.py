@@ -1,7 +1,5 @@
 """The `launch` and `restore` functions, which validate arguments for `launcher`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from datetime import datetime, timedelta

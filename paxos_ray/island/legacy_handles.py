@@ -5,8 +5,6 @@ Each function returns a handle bound to the pickled handle's island. Calls throu
 Every function can raise `RayNotInitialised`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

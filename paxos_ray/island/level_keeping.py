@@ -11,8 +11,6 @@ During an upgrade, the coordinator still runs the earlier release. This module t
 calls that such a coordinator understands.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Validates island names and resolves their directories, without requiring Ray."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

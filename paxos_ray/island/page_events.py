@@ -1,7 +1,5 @@
 """Records the live page's actions as island events."""
 
-from __future__ import annotations
-
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.island.events import read_events
 from paxos_ray.island.island import Island
@@ -18,6 +16,6 @@ def record_page_action(island: Island, group: str, text: str, request_id: str) -
     control = island._control  # noqa: SLF001 - a method of `Island` would be public
     try:
         read_events(control, Deadline(_TIMEOUT_S), to_rows([event]))
-    except (CallFailed, PaxosError):
+    except CallFailed, PaxosError:
         return False
     return True

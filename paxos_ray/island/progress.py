@@ -1,7 +1,5 @@
 """Tracks a long operation's progress and summarizes it in one line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from paxos_ray.wire.legacy_texts import citizens_to_renew

@@ -3,8 +3,6 @@
 Intended for programs, such as the CLI, that use Ray only to run an island.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -14,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
@@ -33,7 +31,6 @@ from paxos_ray.wire.urls import redact_text, redact_url
 
 log = logging.getLogger("paxos_ray")
 
-T = TypeVar("T")
 
 _CONNECT_TIMEOUT_S = 3.0
 _MAX_SILENCE_S = 60.0  # on one connection
@@ -166,7 +163,7 @@ def _start_ray() -> None:
         raise NoCluster(f"Ray could not be started on this machine: {error}") from None
 
 
-class Task(Generic[T]):
+class Task[T]:
     """A function running on the cluster, as returned by `start`."""
 
     def __init__(self, reference: Any) -> None:
@@ -201,7 +198,7 @@ class Task(Generic[T]):
         return value
 
 
-def start(
+def start[T](
     function: Callable[..., T], *arguments: Any, node_id: str | None = None, num_cpus: float = 1.0
 ) -> Task[T]:
     """Run a function in another process on the cluster.

@@ -4,8 +4,6 @@ A Ray Client session and the handles it created do not survive a restart of the 
 on a node does not need this check: either it reconnects or Ray stops its process.
 """
 
-from __future__ import annotations
-
 import ray
 
 from paxos_ray.transport.ray_calls import call_ray

@@ -4,8 +4,6 @@ The plan states whether recovery is possible and allowed, and what data may be l
 module surveys the survivors and executes the plan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Restarts the coordinator of an island and its deputies, for `Island.renew`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Describes which release of paxos_ray each of an island's processes runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 

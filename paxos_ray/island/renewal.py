@@ -1,7 +1,5 @@
 """Implements `Island.renew`, which replaces the citizens, then the relays, and then the hosts."""
 
-from __future__ import annotations
-
 import logging
 
 from paxos_ray.coordinator.membership.nodes import check_size

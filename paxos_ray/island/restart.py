@@ -4,8 +4,6 @@ Finds the files on the cluster's nodes and starts a process on each file's node.
 elect a leader, as they would after any other pause.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Sequence, Set

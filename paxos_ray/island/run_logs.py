@@ -1,7 +1,5 @@
 """Fetches a run's logs from the nodes it ran on."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Any, NamedTuple, cast
 
@@ -36,9 +34,7 @@ def log_sources(run: Run[Any]) -> LogSources:
     return finish(read_log_sources(ask, encode_key(run.key), run.id))
 
 
-def read_logs(
-    found: LogSources, with_replays: bool, timeout_s: float
-) -> Generator[LogPart, None, None]:
+def read_logs(found: LogSources, with_replays: bool, timeout_s: float) -> Generator[LogPart]:
     """Yield a run's host log records and all detached step output, one source at a time.
 
     `timeout_s` applies to each response from a node.

@@ -1,7 +1,5 @@
 """The recent rates, latency and lag of an island, which its coordinator keeps for the live page."""
 
-from __future__ import annotations
-
 from paxos_ray.island.island import Island
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.fields import from_fields

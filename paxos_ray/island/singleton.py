@@ -5,8 +5,6 @@ still running. The actor therefore holds an island lock for its whole lifetime, 
 can no longer be sure that it holds the lock. Its successor starts only after acquiring the lock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import os
@@ -16,7 +14,7 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
-from inspect import iscoroutinefunction, isfunction, signature
+from inspect import iscoroutinefunction, isfunction
 from types import new_class
 from typing import Any
 
@@ -29,6 +27,7 @@ from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.handles.locks import Lock
 from paxos_ray.island.singleton_start import Start
 from paxos_ray.machines.errors import NotHeld
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.system import process_identity
 from paxos_ray.transport.object_refs import Arguments
 from paxos_ray.transport.ray_calls import as_remote, call_ray, find_named
@@ -86,7 +85,7 @@ def singleton(
     existing = find_named(NAME_PREFIX + name, island)
     if existing is not None:
         return existing
-    signature(_constructor(cls)).bind(None, *args, **kwargs)  # raises TypeError, as Ray would
+    signature_of(_constructor(cls)).bind(None, *args, **kwargs)  # raises TypeError, as Ray would
     actor_options = {"max_restarts": -1, **options}
     start = Start(objects, NAME_PREFIX + name, may_restart=bool(actor_options["max_restarts"]))
     lock, lease_ms = objects.lock(NAME_PREFIX + name), min(LEASE_MS, session_ms)
@@ -171,7 +170,7 @@ def _keep_renewing(lock: Lock, token: int, lease_ms: int) -> None:
         time.sleep(lease_ms / 1_000 / RENEWALS_PER_LEASE)
         try:
             _renew(lock, token, lease_ms)
-        except (IslandShutDown, NotHeld):
+        except IslandShutDown, NotHeld:
             os._exit(1)  # after `NotHeld`, a successor exists or soon will
         except Exception:  # noqa: BLE001 - retried until the lease runs out, whatever the error
             continue

@@ -4,8 +4,6 @@ A singleton needs arguments that outlive the program that passed them, and retri
 constructor raises.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

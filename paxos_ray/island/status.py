@@ -1,7 +1,5 @@
 """`IslandStatus`, which `Island.status` returns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field, fields
 from pathlib import Path

@@ -3,8 +3,6 @@
 `stored_islands` lists and checks them, and `erase` deletes them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace

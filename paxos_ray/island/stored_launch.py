@@ -1,7 +1,5 @@
 """Derives a stored island's next startup settings from its files, on Ray or embedded."""
 
-from __future__ import annotations
-
 import logging
 import uuid
 import warnings

@@ -1,7 +1,5 @@
 """The base class of both ends of a line."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Serialization of errors raised by calls over a line."""
 
-from __future__ import annotations
-
 import pickle
 
 from paxos_ray.client.interfaces import CallFailed, ConnectionLost

@@ -1,7 +1,5 @@
 """Line framing: each call and response is a frame with a header and a body."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final

@@ -1,14 +1,10 @@
 """The client's end of a line to a gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import cast
-
-from typing_extensions import override
+from typing import cast, override
 
 from paxos_ray.lines.gateway_protocol import (
     GREETING,

@@ -5,8 +5,6 @@ its reply. An ordinary line is just closed if anything is wrong, but people conf
 need to be told what. Both messages have the same layout in every version, and neither is a pickle.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from hashlib import blake2b

@@ -5,8 +5,6 @@ server sends `reply` with its own nonce, and the caller sends `confirm`. The non
 attacks that use messages from another line.
 """
 
-from __future__ import annotations
-
 import os
 from hashlib import blake2b
 from hmac import compare_digest

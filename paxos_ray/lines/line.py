@@ -1,7 +1,5 @@
 """The caller's end of a line."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

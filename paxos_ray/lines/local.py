@@ -5,8 +5,6 @@ is derived from the server process's key. They are opened here because an event 
 them by name on every platform. Lines fall back to TCP on systems without abstract sockets.
 """
 
-from __future__ import annotations
-
 import socket
 from hashlib import blake2b
 

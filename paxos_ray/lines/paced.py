@@ -1,10 +1,7 @@
 """A served line with backpressure."""
 
-from __future__ import annotations
-
 from collections import deque
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.lines.server import LineServer, ServedLine
 

@@ -5,15 +5,11 @@ buffer many seconds of them. The receiver therefore acknowledges each part, and 
 only as much in flight as the network has recently carried in a fraction of a second.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Final, NamedTuple
-
-from typing_extensions import override
+from typing import Final, NamedTuple, override
 
 from paxos_ray import real_time
 from paxos_ray.lines.frames import PART, RECEIPT, Frame, FrameReader

@@ -1,7 +1,5 @@
 """The server side of lines, which accepts connections and calls one object's methods."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

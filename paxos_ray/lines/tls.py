@@ -5,8 +5,6 @@ Ray reads its settings from the environment variables `RAY_USE_TLS`, `RAY_TLS_SE
 A line to a gateway is independent of those settings, and uses `Trust`.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import stat

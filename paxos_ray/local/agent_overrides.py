@@ -1,12 +1,10 @@
 """Finds the caller's `agent.override`, which Pydantic AI keeps in context variables."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Hashable
 from contextvars import ContextVar, copy_context
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from paxos_ray.machines.context import current_context
 
@@ -15,7 +13,7 @@ log = logging.getLogger("paxos_ray")
 LIBRARY: Final = "pydantic_ai"
 _PREFIX: Final = "_override_"  # the name prefix of variables set by `agent.override`
 
-Overrides: TypeAlias = tuple[tuple[ContextVar[Any], Any], ...]
+type Overrides = tuple[tuple[ContextVar[Any], Any], ...]
 
 
 def current_overrides() -> Overrides:

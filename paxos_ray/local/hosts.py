@@ -1,7 +1,5 @@
 """Runs the real durable actor hosts in threads, for an in-process island."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -245,7 +243,7 @@ class LocalHosts(HostsWithoutRay, SharedEnvironment):
             await self._run_host(client, name, id)
         except InvalidClass as error:
             refusal = str(error)
-        except (PaxosError, asyncio.CancelledError):
+        except PaxosError, asyncio.CancelledError:
             pass  # the actors were retired, the island was shut down, or the host is not wanted
         except Exception as error:
             if self._server.running:

@@ -1,13 +1,9 @@
 """Connects clients to an in-process island."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 from weakref import WeakValueDictionary
-
-from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import (

@@ -1,7 +1,5 @@
 """Emulates detached step processes with threads, each with its own client."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

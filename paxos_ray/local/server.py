@@ -1,16 +1,12 @@
 """The server interface that an in-process island offers its clients and hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import ExitStack
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client import blocking
 from paxos_ray.client.client import Client

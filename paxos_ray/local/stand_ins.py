@@ -1,7 +1,5 @@
 """The running test islands, which `attach` and routers use in place of the real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -3,8 +3,6 @@
 All of these are the same on every citizen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -12,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from random import Random
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, overload
 from uuid import UUID
 
 from paxos_ray.core.errors import InvalidArgument
@@ -49,7 +47,6 @@ runs_durable_actors: list[bool] = []
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-_Kind = TypeVar("_Kind")
 
 ClockSetting = tuple[int, bytes]
 """The fields of the last `operations.SetClock` in the log."""
@@ -510,8 +507,8 @@ if TYPE_CHECKING:
 @overload
 def context() -> _AnyContext: ...
 @overload
-def context(kind: type[_Kind], /) -> _Kind: ...
-def context(kind: type[_Kind] | None = None, /) -> Context | _Kind:
+def context[Kind](kind: type[Kind], /) -> Kind: ...
+def context[Kind](kind: type[Kind] | None = None, /) -> Context | Kind:
     """Return the context of the calling method.
 
     | called from | type |

@@ -4,8 +4,6 @@ Sessions store call errors, and methods can catch them. Any message that `machin
 applying an entry is therefore replicated, and can change only with a feature level.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.core.errors import PaxosError

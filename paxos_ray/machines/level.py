@@ -15,14 +15,12 @@ Add a member to `Feature` for each new feature. The manual's page on versions ha
 users.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 FIRST: Final = 1
 """The level at which every log starts. A client also assumes it until the first response."""
 
-LEVEL: Final = 22
+LEVEL: Final = 23
 """The highest level that this release supports."""
 
 OLDEST_SERVED: Final = 20
@@ -366,6 +364,13 @@ class Feature:
     """
     RECORDED_RESTARTS: Final = 22
     """The log records where its wall clock was read, so rate limits can recognize a restart."""
+
+    # -- release 0.19 --------------------------------------------------------------------------
+
+    FUNCTION_TEXT: Final = 23
+    """Pickled functions include their source text, so other Python versions can run them."""
+    PORTABLE_DIGESTS: Final = 23
+    """Equal values have the same digest on every Python version, however they were built."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

@@ -1,7 +1,5 @@
 """The interface of a replicated object."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, Protocol
 
 from paxos_ray.core.position import Position

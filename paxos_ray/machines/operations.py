@@ -4,8 +4,6 @@ A body is a pickle that contains only plain values (see `values.plain_pickle`). 
 it once, and each citizen decodes it once.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
@@ -272,7 +270,7 @@ def encode_batch(
     try:
         government, entry = session
         operation_list = list(operations)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise Malformed("a session must be a position, and its operations a sequence") from None
     _check_batch(government, entry, first, acknowledged, operation_list)
     body = ("batch", government, entry, first, acknowledged, operation_list)

@@ -1,7 +1,5 @@
 """Replies to operations, and the serialization of a batch's replies."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Sequence
 from enum import IntEnum

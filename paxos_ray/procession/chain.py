@@ -1,19 +1,14 @@
 """The linked nodes of a queue: each is held until all tracked consumers have passed it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from paxos_ray.procession.errors import Ended, Full
 from paxos_ray.procession.listener import Listener
 from paxos_ray.procession.node import Node
 from paxos_ray.procession.waiting import Future, new_future, wake
-
-T = TypeVar("T")
-P = TypeVar("P", bound="Cursor[Any]")
 
 NOTHING: Final[deque[Any]] = deque(maxlen=0)
 
@@ -28,7 +23,7 @@ class Alarm:
 
 
 @dataclass(slots=True, eq=False)
-class Subscription(Generic[T]):
+class Subscription[T]:
     """A listener and the number of held nodes that predate it.
 
     The listener is not notified when those nodes are shifted.
@@ -38,7 +33,7 @@ class Subscription(Generic[T]):
     to_skip: int
 
 
-class Cursor(Generic[T]):
+class Cursor[T]:
     """A consumer's position in the chain; `Shifter` adds its methods."""
 
     __slots__ = ("_at", "_ready", "_taken")
@@ -49,7 +44,7 @@ class Cursor(Generic[T]):
         self._taken = 0  # values taken from `_fresh` but not yet counted in the open node's number
 
 
-class Chain(Generic[T]):
+class Chain[T]:
     """The nodes, consumers, listeners and alarms of a `Procession`.
 
     A pushed value starts out in `_fresh`. It is turned into a node (`_link`) when a listener, an
@@ -208,7 +203,7 @@ class Chain(Generic[T]):
                 self._unchecked = min(self._unchecked, self._peak)
                 shifters[0]._ready = fresh
 
-    def _track(self, shifter: P, node: Node[T]) -> P:
+    def _track[P: Cursor[Any]](self, shifter: P, node: Node[T]) -> P:
         """Add a consumer positioned at `node`."""
         self._count_taken()
         shifter._at = node

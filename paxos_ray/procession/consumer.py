@@ -1,16 +1,12 @@
 """The base class for queue consumers, with iterator and context manager support."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from paxos_ray.procession.node import Absent
 
-T = TypeVar("T")
 
-
-class Consumer(ABC, Generic[T]):
+class Consumer[T](ABC):
     """A consumer that shifts each available value when iterated.
 
     When used as a context manager, the consumer is destroyed on exit.

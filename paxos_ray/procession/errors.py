@@ -1,7 +1,5 @@
 """Queue exceptions. A call that raises one has no effect."""
 
-from __future__ import annotations
-
 
 class ProcessionError(Exception):
     """The base class for all exceptions that this package raises."""

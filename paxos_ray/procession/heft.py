@@ -1,21 +1,16 @@
 """The total weight of the values in a queue."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from math import inf
-from typing import Generic, TypeVar
 
 from paxos_ray.procession.errors import Full, InvalidSetting
 from paxos_ray.procession.native import native
 from paxos_ray.procession.node import Node
 from paxos_ray.procession.queue import Procession
 
-T = TypeVar("T")
 
-
-class Heft(Generic[T]):
+class Heft[T]:
     """A listener that tracks the total weight of a queue's held values.
 
     Values pushed before the listener was created are not counted.

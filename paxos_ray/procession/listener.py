@@ -1,16 +1,12 @@
 """Listeners: objects that a queue notifies of each push and shift."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from paxos_ray.procession.node import Node
 
-T = TypeVar("T")
 
-
-class Listener(Protocol[T]):
+class Listener[T](Protocol):
     """An object that a queue notifies of pushes and shifts.
 
     A listener receives one `pushed` call and one `shifted` call for each node pushed after

@@ -1,7 +1,5 @@
 """Converts scalars such as NumPy's to built-in Python types."""
 
-from __future__ import annotations
-
 import sys
 from numbers import Rational, Real
 from operator import index

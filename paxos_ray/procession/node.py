@@ -1,11 +1,7 @@
 """Queue nodes and the two sentinels that mean "no value"."""
 
-from __future__ import annotations
-
 from enum import Enum
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 
 class Absent(Enum):
@@ -22,7 +18,7 @@ EMPTY: Final = Absent.EMPTY
 END: Final = Absent.END
 
 
-class Node(Generic[T]):
+class Node[T]:
     """A value in a queue, with its sequence number.
 
     A queue's last node is *open*: it has a number and receives its value on the next push.

@@ -1,11 +1,9 @@
 """A queue of numbered values that any number of consumers read at their own pace."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from math import ceil
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.procession.chain import Alarm, Chain, Cursor, Subscription
 from paxos_ray.procession.errors import InvalidSetting
@@ -15,12 +13,10 @@ from paxos_ray.procession.node import Node
 from paxos_ray.procession.shifter import Shifter
 from paxos_ray.procession.walk import Walk
 
-T = TypeVar("T")
-
 BITS = 32
 
 
-class Procession(Chain[T]):
+class Procession[T](Chain[T]):
     """A queue of linked, numbered nodes with any number of consumers.
 
     A node is *held* until all tracked consumers (see `shifter`) have passed it. If there are no

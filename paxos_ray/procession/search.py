@@ -1,11 +1,9 @@
 """An index over the nodes of a queue."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from sortedcontainers import SortedList
 
@@ -20,11 +18,7 @@ class Key(Protocol):
         """Return whether this key sorts before `other`."""
 
 
-T = TypeVar("T")
-K = TypeVar("K", bound=Key)
-
-
-class Search(Generic[T, K]):
+class Search[T, K: Key]:
     """A listener that indexes a queue's held nodes by key.
 
     If several nodes have equal keys, a search finds the one that was pushed first. Nodes pushed

@@ -1,19 +1,13 @@
 """A tracked consumer of a queue: the queue holds all values that it has not shifted."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from paxos_ray.procession.chain import NOTHING, Chain, Cursor
 from paxos_ray.procession.consumer import Consumer
 from paxos_ray.procession.errors import Destroyed, InvalidSetting, Shifted
 from paxos_ray.procession.native import native
 from paxos_ray.procession.node import EMPTY, END, Absent, Node
 
-T = TypeVar("T")
 
-
-class Shifter(Cursor[T], Consumer[T]):
+class Shifter[T](Cursor[T], Consumer[T]):
     """A tracked consumer of a queue.
 
     Create one with `Procession.shifter`, `Shifter.shifter` or `Walk.promote`. The queue holds every

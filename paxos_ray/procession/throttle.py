@@ -1,12 +1,9 @@
 """A queue with backpressure that is safe for multiple threads and event loops."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from paxos_ray.procession.consumer import Consumer
 from paxos_ray.procession.errors import Ended, ProcessionError, TimedOut
@@ -17,11 +14,9 @@ from paxos_ray.procession.shifter import Shifter
 from paxos_ray.procession.waiting import wake
 from paxos_ray.procession.wakeup import Wakeup
 
-T = TypeVar("T")
-
 
 @dataclass(slots=True, eq=False)
-class WaitingPush(Generic[T]):
+class WaitingPush[T]:
     """A value waiting for capacity. Once `done`, it was pushed or rejected with `error`."""
 
     value: T
@@ -31,7 +26,7 @@ class WaitingPush(Generic[T]):
     error: Exception | None = None
 
 
-class Throttle(Generic[T]):
+class Throttle[T]:
     """A queue with backpressure, bounded by the total weight of its values.
 
     `enqueue` waits until the value fits within `limit` or the queue is empty. Waiting values are
@@ -199,7 +194,7 @@ class Throttle(Generic[T]):
             waiter.notify()
 
 
-class Outlet(Consumer[T]):
+class Outlet[T](Consumer[T]):
     """A consumer of a `Throttle`.
 
     An outlet works like a `Shifter`, but is safe for multiple threads and event loops. Shifting a

@@ -1,13 +1,11 @@
 """Futures for async consumers that are waiting on a queue."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     import asyncio
 
-Future: TypeAlias = "asyncio.Future[None]"
+type Future = asyncio.Future[None]
 
 
 def new_future() -> Future:

@@ -1,7 +1,5 @@
 """Lets one thread wait until another wakes it."""
 
-from __future__ import annotations
-
 from threading import Lock
 
 

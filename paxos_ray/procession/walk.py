@@ -1,18 +1,12 @@
 """An untracked iterator over nodes: the queue holds nothing for it."""
 
-from __future__ import annotations
-
-from typing import Generic, TypeVar
-
 from paxos_ray.procession.chain import Chain
 from paxos_ray.procession.errors import Shifted
 from paxos_ray.procession.node import Node
 from paxos_ray.procession.shifter import Shifter
 
-T = TypeVar("T")
 
-
-class Walk(Generic[T]):
+class Walk[T]:
     """An untracked iterator over nodes, created by `Procession.walk`.
 
     Iteration stops after the last node, but resumes if you call `next` again after more values are

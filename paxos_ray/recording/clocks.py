@@ -4,8 +4,6 @@ On average, a request arrives halfway between the time it is sent and the time i
 received.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

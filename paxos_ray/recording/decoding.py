@@ -4,8 +4,6 @@ Decoding constructs only plain values and the core types listed here and in `enc
 record cannot execute code.
 """
 
-from __future__ import annotations
-
 from binascii import a2b_base64
 from collections.abc import Callable
 from functools import partial

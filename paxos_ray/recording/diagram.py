@@ -4,8 +4,6 @@ Each record uses its own process's clock, so this module aligns the clocks. An e
 before its cause, but it may be off by a few milliseconds.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections import defaultdict

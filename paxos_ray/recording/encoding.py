@@ -12,8 +12,6 @@ Log entries are written in full in arguments but as a digest in results, because
 result already appears in an earlier argument.
 """
 
-from __future__ import annotations
-
 from binascii import b2a_base64
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import fields

@@ -6,8 +6,6 @@ first line that was changed, lost, duplicated or moved. If the writer is killed,
 can be truncated.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Generator
@@ -138,7 +136,7 @@ class RecordLine(NamedTuple):
     fields: dict[str, Any]
 
 
-def read(path: Path) -> Generator[RecordLine, None, None]:
+def read(path: Path) -> Generator[RecordLine]:
     """Yield the lines of a record, starting with the header.
 
     Raises `RecordError` at the first line that differs from what was written, or `OSError`.
@@ -182,5 +180,5 @@ def _parsed(text: bytes) -> Any:
     try:
         fields, end = _decode(line := text.decode().strip())
         return fields if end == len(line) else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None

@@ -5,8 +5,6 @@ citizen is described as killed. Every record ends eventually, so the end of a re
 the island keeps running.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -5,17 +5,15 @@ if it changed. Results contain digests instead of log entries, which are already
 `replay` makes the same calls on a new Legislator, which must write the same lines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import wraps
-from inspect import signature
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Any
 
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.messages import Outcome, Pulse
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.recording.encoding import Encoder
 from paxos_ray.recording.files import (
     FORMAT,
@@ -33,7 +31,7 @@ Sink = Callable[[bytes], object]
 """A callback that receives complete lines."""
 
 RECORDED = {
-    name: tuple(signature(getattr(Legislator, name)).parameters)[1:]
+    name: tuple(signature_of(getattr(Legislator, name)).parameters)[1:]
     for name in (
         *("bootstrap", "refound", "join", "resume", "retire", "embark", "acclimate", "emigrate"),
         *("enqueue", "confirm", "hand_over", "outbox", "sent", "receive", "unreachable", "tick"),
@@ -47,7 +45,7 @@ RECORDED = {
 
 _MAX_BUFFERED_BYTES = 1 << 18  # lines waiting for `flush`
 _MAX_OPEN_PULSES = 64  # pulses that `outbox` returned and that await their results
-_SIGNATURE = signature(Legislator)
+_SIGNATURE = signature_of(Legislator)
 
 
 class Recorder(Legislator):
@@ -199,7 +197,7 @@ def _recorded(name: str) -> Callable[..., Any]:
     @wraps(method)
     def recorded(self: Recorder, *arguments: Any, **named: Any) -> Any:
         if named or len(arguments) != arity:
-            bound = signature(method).bind(self, *arguments, **named)
+            bound = signature_of(method).bind(self, *arguments, **named)
             bound.apply_defaults()
             arguments = bound.args[1:]
         return self._call(name, arguments)

@@ -1,7 +1,5 @@
 """Replay recorded calls on a new Legislator and compare its record with the file."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Group records into runs, such as a swarm's seeds or separate islands."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter, defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Implements `attach`, which finds an island in a folder, a gateway, this process or Ray."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from paxos_ray.client.live_iterator import seconds_of

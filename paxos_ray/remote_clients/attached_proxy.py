@@ -1,15 +1,11 @@
 """The part of a client's connection that is the same for a folder and a gateway."""
 
-from __future__ import annotations
-
 import logging
 import time
 from abc import abstractmethod
 from collections.abc import Callable
 from math import inf
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client

@@ -1,13 +1,9 @@
 """Connects a command to the embedded island in a directory, whoever owns it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread

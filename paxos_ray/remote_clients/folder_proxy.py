@@ -1,13 +1,10 @@
 """A client's connection to an embedded island's worker."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.embedding.command_calls import ATTACH, GROUP_STAGE, ClientWelcome

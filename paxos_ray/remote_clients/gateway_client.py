@@ -5,14 +5,10 @@ that is still being uploaded. A large write is therefore *staged* in the gateway
 afterward. Until then, a renewal may overtake it.
 """
 
-from __future__ import annotations
-
 import pickle
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.leader_calls import CALL_TIMEOUT_S, LeaderCall

@@ -1,13 +1,9 @@
 """Lets a client call the citizens behind a gateway, of which there may be several."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from concurrent.futures import Future
-from typing import Any, NamedTuple, TypeVar, cast
-
-from typing_extensions import override
+from typing import Any, NamedTuple, cast, override
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import CallFailed, RemoteCall, ValueStores
@@ -29,8 +25,6 @@ A frozen voter stalls them. If they filled the connection, the client could not 
 """
 
 _LIST_TIMEOUT_S = 5.0
-
-R = TypeVar("R")
 
 
 class _Citizen(NamedTuple):
@@ -96,9 +90,9 @@ class GatewayValueStores(ValueStores):
             settle(future, *outcomes[id])
 
 
-def _list(proxy: IslandEndpoint, call: Call[R], limit_s: float) -> R | None:
+def _list[R](proxy: IslandEndpoint, call: Call[R], limit_s: float) -> R | None:
     """Ask the gateway for a list of citizens. Returns None if there is no response."""
     try:
         return cast(R, proxy.call(*call).wait(limit_s))
-    except (CallFailed, PaxosError):  # the callers then notice that their client is closed
+    except CallFailed, PaxosError:  # the callers then notice that their client is closed
         return None

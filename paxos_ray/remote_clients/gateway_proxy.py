@@ -1,7 +1,5 @@
 """A client's connection to one of an island's gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle
@@ -12,9 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from math import inf
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread

@@ -1,7 +1,5 @@
 """Asks an island's owner whether it runs the groups that a client or a command uses."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import Callable

@@ -1,11 +1,7 @@
 """The handle that `attach` returns for a folder or a gateway."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Any, NoReturn
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, Any, NoReturn, override
 
 from paxos_ray.client.home import home
 from paxos_ray.client.interfaces import CallFailed
@@ -40,7 +36,7 @@ class ClientIsland(SingleNodeIsland):
         return type(self), (self.name, self._client, self._storage)
 
     @override
-    def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]:
+    def actors(self, name: str, cls: Any = None, **options: Any) -> "Actors[Any]":
         name = text("the name of actors", name)
         if cls is not None:
             raise InvalidArgument(
@@ -78,7 +74,7 @@ class GatewayIsland(ClientIsland):
         )
 
     @override
-    def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]:
+    def actors(self, name: str, cls: Any = None, **options: Any) -> "Actors[Any]":
         if cls is not None:
             self._needs_cluster("actors with a class, which would deploy it")
         return super().actors(name, **options)

@@ -1,16 +1,12 @@
 """The connection to an embedded island's owner or to a gateway, used by commands and clients."""
 
-from __future__ import annotations
-
 import pickle
 import time
 from abc import abstractmethod
 from collections import deque
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import ConnectionLost, ProcessLost, RemoteCall, ValueStores

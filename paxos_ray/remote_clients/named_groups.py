@@ -1,7 +1,5 @@
 """Lets the HTTP router serve a group that it knows only by name and class."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from paxos_ray.durable.code.code_reader import unwrap

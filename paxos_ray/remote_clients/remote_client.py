@@ -5,13 +5,9 @@ wait too, including keepalives and lock renewals. These calls therefore wait bef
 session. Actor calls wait as well, because they need the store to find their hosts.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.interfaces import Link

@@ -4,15 +4,11 @@ Applications often create these handles at import time: before the worker starts
 server forks, and before a test creates its island. A handle therefore contains no connection. Its
 `RoutingClient` picks the real client each time it is used."""
 
-from __future__ import annotations
-
 import atexit
 import threading
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Literal, cast
-
-from typing_extensions import override
+from typing import Any, Literal, cast, override
 
 from paxos_ray.client import child_exit, program_end
 from paxos_ray.client.client import Client

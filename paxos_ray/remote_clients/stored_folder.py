@@ -1,7 +1,5 @@
 """Gives commands access to the embedded islands in a folder."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

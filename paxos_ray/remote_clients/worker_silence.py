@@ -4,8 +4,6 @@ The line is never closed for this. That would end the sessions of a folder's cli
 that is merely busy would have to accept every connection and call again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Recent entries and events are kept for log streams and watches.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator

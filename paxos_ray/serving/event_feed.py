@@ -3,8 +3,6 @@
 A watch long-polls on a separate thread, so it never blocks the citizen's other work.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 These are stored with the state so that log streams and watches can resume after a restart.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter, itemgetter

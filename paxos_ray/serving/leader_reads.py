@@ -6,8 +6,6 @@ without it. The replies are delivered on the citizen's next turn. Each query see
 as recent as the confirmation, so all reads are linearizable.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -3,8 +3,6 @@
 The Legislator trims entries as soon as all citizens have them, but log streams can lag behind.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from operator import attrgetter
 

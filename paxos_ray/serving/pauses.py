@@ -1,12 +1,7 @@
 """Pauses that let a citizen's other threads run during long background work."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 STEP_S = 0.002
 """How long background work runs between pauses."""
@@ -27,13 +22,13 @@ class Pacer:
             self._since = time.perf_counter()
 
 
-def with_pauses(steps: Generator[None, None, _T], share: float) -> _T:
+def with_pauses[T](steps: Generator[None, None, T], share: float) -> T:
     """Run the generator `steps` to completion with a `Pacer` and return its result."""
     pause = Pacer(share)
     while True:
         try:
             next(steps)
         except StopIteration as done:
-            value: _T = done.value
+            value: T = done.value
             return value
         pause()

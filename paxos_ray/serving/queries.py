@@ -1,7 +1,5 @@
 """Serves session and eventual reads from any citizen's local state."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

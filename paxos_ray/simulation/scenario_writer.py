@@ -3,8 +3,6 @@
 The commands can replay the schedule step by step without its seed, optionally omitting some steps.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Creates and runs the schedule for a seed and workload."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from random import Random

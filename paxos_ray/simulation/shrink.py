@@ -5,8 +5,6 @@ removes any command that is not needed to reproduce the failure. This is ddmin (
 Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

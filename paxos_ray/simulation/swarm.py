@@ -1,7 +1,5 @@
 """Runs the schedules of many seeds in several processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading
@@ -64,7 +62,7 @@ def run_schedules(
     record: Path | None = None,
     workload: Workload = Workload.SEED,
     note: Callable[[str], None] | None = None,
-) -> Generator[Summary, None, None]:
+) -> Generator[Summary]:
     """Run the schedules for a range of seeds, yielding summaries in seed order.
 
     No more schedules are started once the caller stops iterating.

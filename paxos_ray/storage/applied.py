@@ -6,8 +6,6 @@ the log to be replayed with the same outcomes (`machines.classes.recorded_failur
 when the tail of the citizen's log has been lost.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

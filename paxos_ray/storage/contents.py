@@ -1,7 +1,5 @@
 """An in-memory model of a citizen's file, which the simulator uses as its disk."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from dataclasses import dataclass, field
 from operator import attrgetter

@@ -3,8 +3,6 @@
 Each row has a checksum, but only the totals reveal that the source lost a row.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import tempfile

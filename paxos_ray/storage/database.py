@@ -4,8 +4,6 @@ Never open a citizen's files with the `sqlite3` module. Two copies of SQLite in 
 each other's locks, and writing without the `cksumvfs` extension invalidates the page checksums.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from functools import cache

@@ -4,8 +4,6 @@ Other releases run `delete_lock`, `mark_restore`, `delete_unfinished` and `sweep
 do not rename these functions or `Citizens`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -101,7 +99,7 @@ def _try_lock_island(file: int, own_byte: int) -> bool:
             fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, length, start)
             fcntl.lockf(file, fcntl.LOCK_UN, length, start)
         fcntl.lockf(file, fcntl.LOCK_SH, 1, own_byte)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     finally:
         fcntl.lockf(file, fcntl.LOCK_UN, 1, 0)

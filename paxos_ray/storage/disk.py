@@ -4,8 +4,6 @@ A thread that needs a change on disk writes the change itself, along with all ot
 (group commit). A background thread writes the changes that no thread is waiting for.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """How much can be written to a disk before it counts as full, and whether it accepts writes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

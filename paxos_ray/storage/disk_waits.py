@@ -3,22 +3,18 @@
 `citizen.pace` uses this to distinguish a slow or hung disk from long-running work.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.system_resources import thread_clock
-
-_T = TypeVar("_T")
 
 waiting: dict[int, int] = {}
 """The bytes being written by each thread using the disk, keyed by `thread_clock`."""
 
 
-def on_disk(operation: Callable[..., _T], *arguments: Any, size: int = 0) -> _T:
+def on_disk[T](operation: Callable[..., T], *arguments: Any, size: int = 0) -> T:
     """Run an operation that writes `size` bytes and may block on the disk."""
     clock = thread_clock()
     waiting[clock] = size

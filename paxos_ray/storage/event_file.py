@@ -4,8 +4,6 @@ Events are appended as JSON Lines without fsync. The file may be missing or dama
 accessing it are never raised.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -114,7 +112,7 @@ def _parse(line: bytes) -> IslandEvent | None:
         if not is_version_1 and checksum != b"%d}" % crc32(before):
             return None
         fields = {name: stored[name] for name in (_TYPES_IN_1 if is_version_1 else _TYPES)}
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return None
     if any(type(value) not in _TYPES[name] for name, value in fields.items()):
         return None

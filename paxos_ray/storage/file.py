@@ -3,8 +3,6 @@
 Multiple threads may use a `CitizenFile`, but not concurrently.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator, Sequence
@@ -302,7 +300,7 @@ class CitizenFile:
                 self._descriptor = os.open(self._name, os.O_RDWR)
             try:
                 fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, *_LOCKED_BYTES)
-            except (BlockingIOError, PermissionError):
+            except BlockingIOError, PermissionError:
                 raise StorageError(self.path, USED) from None
 
     def _check_name(self) -> None:

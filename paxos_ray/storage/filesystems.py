@@ -1,7 +1,5 @@
 """Identify a directory's filesystem and whether it is volatile or shared."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

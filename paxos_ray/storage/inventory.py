@@ -1,7 +1,5 @@
 """Find an island's citizen files on a node and decide whether it can restart."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container, Iterable, Sequence
 from pathlib import Path

@@ -16,8 +16,6 @@ The rules are:
   such changes are rare, and waiting ensures that each ballot has at most one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import is_
 from typing import NamedTuple

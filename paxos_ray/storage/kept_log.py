@@ -5,8 +5,6 @@ read it. No guarantee depends on it, so it is never fsynced, may have gaps, and 
 error.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -8,8 +8,6 @@ disk, as spares. This is how a recovered island inherits the values of its prede
 directories are then deleted. A spare becomes the citizen's copy when the value is needed.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -3,8 +3,6 @@
 Other releases run this module's public functions as Ray tasks, so do not rename them or `Findings`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Collection

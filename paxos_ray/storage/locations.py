@@ -3,8 +3,6 @@
 A file is first written under a temporary name, so it appears atomically.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -16,7 +14,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from paxos_ray.storage.paths import check_lasting, is_url
@@ -28,8 +26,6 @@ from paxos_ray.wire.urls import redact_url
 if TYPE_CHECKING:
     from paxos_ray.storage.remote.requests import Request
 
-T = TypeVar("T")
-Args = TypeVarTuple("Args")
 
 SUFFIX = ".backup"
 """The suffix of the names that `new_backup_url` generates."""
@@ -365,7 +361,7 @@ def check_atomic_writes(url: str) -> None:
         raise StorageError(url, "an archive must be in an object store, such as S3, or at a path")
 
 
-def _on_server(url: str, operation: Callable[[Request, *Args], T], *args: *Args) -> T:
+def _on_server[*Args, T](url: str, operation: Callable[[Request, *Args], T], *args: *Args) -> T:
     from paxos_ray.storage.remote.requests import perform
 
     return perform(url, lambda request: operation(request, *args), _timeout_s.get())

@@ -4,8 +4,6 @@ Most writes append one entry and commit the previous one. Each entry's row also 
 log is committed, so such a write takes one statement and changes one page.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

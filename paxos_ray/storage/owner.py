@@ -3,8 +3,6 @@
 `embedding.ownership` takes the lock that this module tests.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os
@@ -76,7 +74,7 @@ def _is_visitor(file: BinaryIO) -> bool:
     file.seek(0)
     try:
         return json.load(file)["is_visitor"] is True
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return False
 
 
@@ -84,6 +82,6 @@ def _describe(record: bytes) -> str:
     try:
         fields = json.loads(record)
         owner = f"process {fields['pid']} ({fields['command']})"
-    except (ValueError, KeyError, TypeError):  # the owner has not written its record yet
+    except ValueError, KeyError, TypeError:  # the owner has not written its record yet
         owner = "a process"
     return f"{owner} has embedded this island: end that program, or call shutdown in it"

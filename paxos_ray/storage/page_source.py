@@ -6,8 +6,6 @@ copy exactly matches the file at that moment. No transaction is held open, so th
 as usual.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -5,8 +5,6 @@ computes a checksum when it writes a page to the main file, so pages in the writ
 none.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

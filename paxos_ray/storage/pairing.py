@@ -5,8 +5,6 @@ of a checkpoint that has not yet been adopted. The checkpoint becomes valid as s
 file also contains the label.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parse user-supplied paths and URLs consistently for all arguments and options."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Log entries as checksummed rows of plain values."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 from zlib import crc32

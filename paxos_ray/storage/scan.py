@@ -1,7 +1,5 @@
 """Scan a state file for damage, saving progress to resume after a restart."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import astuple

@@ -1,7 +1,5 @@
 """The file that records which erasures a citizen has scrubbed from its other files."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -51,7 +49,7 @@ def read_record(citizen_file: Path) -> ScrubRecord:
         return ScrubRecord(erased, scrubbed, **fields)
     except FileNotFoundError:
         return ScrubRecord()
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError:
         return _UNKNOWN
 
 

@@ -5,8 +5,6 @@ without bound, so the receiver instead requests the rows and marks after the las
 received.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from collections.abc import Callable, Iterator

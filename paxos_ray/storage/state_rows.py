@@ -18,20 +18,16 @@ Each SQLite call releases the GIL and must wait to reacquire it, so each stateme
 many rows.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import apsw
 
 from paxos_ray.storage.database import rows_of
 from paxos_ray.storage.file import Damaged
-
-_T = TypeVar("_T")
 
 ROWS_PER_STATEMENT: Final = 1_000
 """The maximum number of rows per statement.
@@ -117,7 +113,7 @@ def piece_checksum(place: int, content: bytes | None) -> int:
     return row_checksum(b"%d" % place, content or b"")
 
 
-def in_statements(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
+def in_statements[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Split rows or keys into batches that each fit in one statement."""
     for start in range(0, len(items), ROWS_PER_STATEMENT):
         yield items[start : start + ROWS_PER_STATEMENT]

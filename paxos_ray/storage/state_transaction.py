@@ -5,8 +5,6 @@ a new number. The receiver of a copy stores rows and removals under the sender's
 no marks. A purge deletes rows and marks that are no longer needed, which is invisible to readers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain

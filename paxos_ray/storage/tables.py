@@ -1,7 +1,5 @@
 """The schema of a citizen's file in each format, and its row checksums."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from functools import cache

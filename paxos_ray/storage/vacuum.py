@@ -4,8 +4,6 @@ Such a file keeps deleted rows both in its free pages and in the unused parts of
 Only a `VACUUM` reaches both. It is a single transaction, so a crash leaves the file intact.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import apsw

@@ -1,7 +1,5 @@
 """Protect an SQLite database's write-ahead log (WAL), the `-wal` file."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """Errors that fail a replicated class's test."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.core.errors import PaxosError

@@ -1,7 +1,5 @@
 """The log of a single-citizen test island, whose time advances only on request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from paxos_ray.core.changes import found

@@ -5,15 +5,11 @@ as all calls do while there is no line. The calls are read-only, so if a line is
 retried through Ray.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 from weakref import WeakValueDictionary
-
-from typing_extensions import override
 
 from paxos_ray.client.interfaces import CallFailed, ProcessLost
 from paxos_ray.lines.errors import LineLost

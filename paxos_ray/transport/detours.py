@@ -14,17 +14,14 @@ opens a new line as soon as a probe gets through. Only the methods that lines do
 the detour until Ray responds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 from ray.exceptions import RayError
-from typing_extensions import override
 
 from paxos_ray.client.event_loop import in_thread, set_outcome
 from paxos_ray.client.interfaces import CallFailed, ProcessLost

@@ -10,8 +10,6 @@ therefore double after each round of failovers that did not help, until calls ar
 relay's process has exited, the client still fails over immediately.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time
@@ -209,7 +207,7 @@ class Failover:
             if actors and holds_name(self._island, self.coordinator):
                 self.deputies = {name: self._peer(name, actor) for name, actor in actors.items()}
                 self._is_deputy_suspected = False
-        except (ValueError, RayError, OSError, RuntimeError):
+        except ValueError, RayError, OSError, RuntimeError:
             pass
         except Exception:
             if ray.is_initialized():  # otherwise Ray was shut down in the meantime

@@ -1,7 +1,5 @@
 """The durable actor hosts that a client calls, looked up by their Ray actor names."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

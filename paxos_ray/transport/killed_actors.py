@@ -5,8 +5,6 @@ process can still create named actors. Ray reserves their names forever, even if
 them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
@@ -45,7 +43,7 @@ def has_had_process(actor: Any) -> bool:
     record = asyncio.run_coroutine_threadsafe(actor_record(actor), shared_loop())
     try:
         return call_ray(record.result).address is not None
-    except (RayError, KeyError):  # Ray may have dropped its record
+    except RayError, KeyError:  # Ray may have dropped its record
         return False
 
 

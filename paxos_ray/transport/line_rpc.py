@@ -3,8 +3,6 @@
 An actor lists the methods that it serves over lines in a table. See `line_methods`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 A link is bound to one incarnation of the island, even if another island later takes its name.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time
@@ -206,7 +204,7 @@ class RayLink(RayConnection):
             return None
         except (IslandReplaced, NotAdmitted, RayNotInitialised) as reason:
             error = reason
-        except (ValueError, RayError, OSError, RuntimeError):
+        except ValueError, RayError, OSError, RuntimeError:
             # The coordinator has exited, or Ray cannot tell.
             time.sleep(_RETRY_DELAY_S)
             return self.follow()
@@ -294,7 +292,7 @@ class RayLink(RayConnection):
             # Ray Client waits for a task the first time a handle's method is accessed. On the event
             # loop, that would block all calls and heartbeats.
             call_ray(hasattr, citizen.actor, "introduce")
-        except (RayError, OSError, RuntimeError, ValueError):
+        except RayError, OSError, RuntimeError, ValueError:
             return None
         return citizen
 

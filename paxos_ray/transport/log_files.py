@@ -4,8 +4,6 @@ The files can be gigabytes in size, so they are streamed and only the requested 
 node.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import deque

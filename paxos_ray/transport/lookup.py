@@ -1,7 +1,5 @@
 """Determines which island currently has a name by asking its actors for their cluster ID."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import Any
@@ -100,7 +98,7 @@ def root_at(
         return root_of(call.future().result(limit_s))
     except ProcessEnded:
         raise
-    except (CallFailed, TimeoutError):
+    except CallFailed, TimeoutError:
         return None
 
 
@@ -122,7 +120,7 @@ def roots_of(
             roots[id] = root_of(holdings.identity.republic)
         except NotAdmitted:
             roots[id] = FOREIGN_ROOT
-        except (CallFailed, TimeoutError):
+        except CallFailed, TimeoutError:
             continue
     return roots
 
@@ -134,7 +132,7 @@ def _root_among(island: str, credentials: Credentials) -> str | None:
     """
     try:
         roots = set(roots_of(actors_of(island, CITIZEN), credentials).values())
-    except (RayError, OSError, RuntimeError):  # Ray's control service is unavailable
+    except RayError, OSError, RuntimeError:  # Ray's control service is unavailable
         return None
     return roots.pop() if len(roots) == 1 else None
 
@@ -168,7 +166,7 @@ def successor(island: str, coordinator: Any) -> Any | None:
         # one has started.
         recovering = find_named(RECOVERY, island) is not None
         found = find_named(COORDINATOR, island)
-    except (RayError, OSError, RuntimeError):
+    except RayError, OSError, RuntimeError:
         return coordinator  # Ray's control service is unavailable
     if found is not None and actor_id(found) != actor_id(coordinator):
         return found

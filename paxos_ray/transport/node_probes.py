@@ -4,8 +4,6 @@ With its default health checks, Ray takes a minute to give up on a silent node. 
 keeps scheduling actors there, and they never start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection

@@ -5,8 +5,6 @@ that case, because a replicated object can outlive the process that owns the ref
 value is lost when that process exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import warnings

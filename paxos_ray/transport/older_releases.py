@@ -9,13 +9,11 @@ citizens check before they start.
 `status` and `shutdown` skip the check, because a shutdown is one way to upgrade such an island.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import replace
 from importlib import import_module
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import ray
 from ray.exceptions import RayError
@@ -27,8 +25,6 @@ from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import function_runner
 from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded, older_citizens_error
 from paxos_ray.wire.reports import Introduction, IslandReport
-
-T = TypeVar("T")
 
 _ANSWER_TIMEOUT_S = 2.0
 
@@ -100,7 +96,7 @@ def is_older_relay(actor: Any, limit_s: float) -> bool:
     return level is not None and level < OLDEST_SERVED
 
 
-def _run_in_relay(actor: Any, function: Callable[[object], T], limit_s: float) -> T | None:
+def _run_in_relay[T](actor: Any, function: Callable[[object], T], limit_s: float) -> T | None:
     """Run a function in a relay's process and return its result, or None on timeout.
 
     The function must be nested, so that it is pickled by value instead of by its module's name.

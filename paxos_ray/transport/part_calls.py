@@ -11,14 +11,12 @@ Unlike other lines, this one is not monitored with echoes: a page copy restarts 
 lost, so it is better to wait for a donor that has paused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 import weakref
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import CallFailed
@@ -40,14 +38,11 @@ A donor keeps a snapshot stream for twice as long, so the rest can still be fetc
 
 _INTRODUCTION_TIMEOUT_S: Final = 5.0
 
-A = TypeVar("A")
-A_co = TypeVar("A_co", covariant=True)
 
-
-class Answer(Protocol[A_co]):
+class Answer[A](Protocol):
     """A request in progress."""
 
-    def get(self, timeout: float | None = None) -> A_co:
+    def get(self, timeout: float | None = None) -> A:
         """Wait for the response. Raises `CallFailed`, or any error from the request's handler."""
 
 
@@ -63,7 +58,7 @@ class PartCalls:
         self._lines_left = MAX_LINES
         self._asked_by_ray_at: float | None = None
 
-    def request(self, request: Request[A]) -> Answer[A]:
+    def request[A](self, request: Request[A]) -> Answer[A]:
         """Send a request.
 
         Only part requests use the line. The first one goes through Ray, since it may be the only
@@ -98,7 +93,7 @@ class PartCalls:
         weakref.finalize(self, _close, line).atexit = False
 
 
-class _AnswerByLine(Generic[A]):
+class _AnswerByLine[A]:
     """Sends a request over a line that belongs to the shared event loop."""
 
     def __init__(self, line: Line, donor: Peer, request: Request[A]) -> None:

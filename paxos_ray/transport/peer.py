@@ -8,8 +8,6 @@ supplies the parts that differ between callers:
 - Relay to citizen: `coordinator.relaying.lines`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod
@@ -17,11 +15,10 @@ from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, Generic, TypeVar
+from typing import Any, override
 
 import ray
 from ray.exceptions import RayError
-from typing_extensions import override
 
 from paxos_ray.client.interfaces import NoAnswer
 from paxos_ray.lines.line import Line, connect
@@ -39,8 +36,6 @@ from paxos_ray.wire.signing import Credentials
 
 CONNECT_TIMEOUT_S = 2.0
 """The timeout for opening a line."""
-
-A = TypeVar("A")
 
 
 class Peer:
@@ -72,7 +67,7 @@ class Peer:
         signed = pack(self.credentials, method, arguments, self.version)
         return PendingCall(call_ray(remote, signed), self, method)
 
-    def request(self, request: Request[A]) -> PendingRequest[A]:
+    def request[A](self, request: Request[A]) -> PendingRequest[A]:
         """Send a request from any thread. May raise `RayNotInitialised`."""
         return PendingRequest(self, request)
 
@@ -235,7 +230,7 @@ class UnsignedCall(PendingCall):
         return signed
 
 
-class PendingRequest(Generic[A]):
+class PendingRequest[A]:
     """An in-flight request, which can be awaited or waited for like a `PendingCall`.
 
     Waiting also raises `UpgradeNeeded` if the actor does not recognize the request.

@@ -4,8 +4,6 @@ Ray fails only the work that is queued in the group at that moment. Work that is
 had not been placed yet, waits forever.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, Final

@@ -10,8 +10,6 @@ its node is unreachable. Ray's own calls use the same port, so if they get throu
 probe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -168,7 +166,7 @@ async def process_answers(address: RayAddress, limit_s: float) -> bool:
                 return True
             finally:
                 writer.transport.abort()
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
 
 

@@ -6,8 +6,6 @@ description. Every doubt counts as alive, including a process ID that has been r
 A Ray task on that node runs `await_exits`, so this module must be quick to import.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

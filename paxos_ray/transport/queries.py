@@ -1,7 +1,5 @@
 """Queries to the coordinator, which a deputy answers while the coordinator is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any
@@ -81,7 +79,7 @@ class Query:
                     return answer
             except NoAnswer:
                 continue
-            except (CallFailed, NotAdmitted, UpgradeNeeded):
+            except CallFailed, NotAdmitted, UpgradeNeeded:
                 pass  # only the coordinator's errors count
             del calls[deputy]
         return None

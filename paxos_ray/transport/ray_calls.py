@@ -4,14 +4,12 @@ Otherwise, Ray would automatically start a new cluster, even for a thread that o
 `ray.shutdown`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import ray
 
@@ -23,10 +21,8 @@ from paxos_ray.wire.environments import NICENESS
 from paxos_ray.wire.errors import IslandShutDown, ProcessForked, RayNotInitialised, UnknownIsland
 from paxos_ray.wire.settings import island_of, namespace
 
-T = TypeVar("T")
 
-
-def call_ray(function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+def call_ray[T](function: Callable[..., T], *arguments: Any, **options: Any) -> T:
     """Call a Ray function and return its result, without Ray recording a tracing span.
 
     Propagates the function's errors. Raises `RayNotInitialised` if Ray is not connected or shuts
@@ -128,7 +124,7 @@ class RayConnection:
 def _connection_id_or_empty() -> str:
     try:
         return connection_id()
-    except (RayNotInitialised, AttributeError):  # Ray is being shut down
+    except RayNotInitialised, AttributeError:  # Ray is being shut down
         return ""
 
 

@@ -4,8 +4,6 @@ Such a process is not part of the cluster. A server in the cluster makes Ray cal
 each call costs a round trip, and Ray's private functions do not work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from concurrent.futures import Future, InvalidStateError

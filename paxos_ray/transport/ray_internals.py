@@ -5,9 +5,6 @@ independently. `tests/transport/test_ray_itself.py` tests the undocumented behav
 relies on.
 """
 
-from __future__ import annotations
-
-import inspect
 import json
 import logging
 import os
@@ -20,7 +17,7 @@ from contextlib import suppress
 from functools import cache, lru_cache, partial, update_wrapper, wraps
 from pathlib import Path
 from traceback import walk_stack
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import ray
 from ray.runtime_env import RuntimeEnv
@@ -29,6 +26,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.pickling import by_value
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.process_changes import replace
 from paxos_ray.retry import Deadline
 from paxos_ray.system import command_line
@@ -36,8 +34,6 @@ from paxos_ray.system_resources import usable_cores
 from paxos_ray.wire.ray_versions import unsupported_ray, uses_private_ray
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.signing import root_of
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -49,7 +45,7 @@ def _skip(*_: object) -> None:
 # -- the connection ---------------------------------------------------------------------------
 
 
-def without_auto_init(function: Callable[..., T]) -> Callable[..., T]:
+def without_auto_init[T](function: Callable[..., T]) -> Callable[..., T]:
     """Strip the wrapper that makes a Ray function start a cluster when it is not connected.
 
     Checking before the call is not enough, because another thread may shut Ray down at any time.
@@ -321,7 +317,7 @@ def own_address() -> RayAddress | None:
         address = messages.Address()
         address.ParseFromString(ray.put(None).owner_address())
         return (str(address.ip_address), int(address.port)) if address.port else None
-    except (ImportError, AttributeError, TypeError):
+    except ImportError, AttributeError, TypeError:
         raise  # the decorator reports the tested versions
     except Exception as error:  # noqa: BLE001 - the island works without the port
         log.warning("cannot get this process's port from Ray: %s", error)
@@ -563,10 +559,10 @@ def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
     with tempfile.TemporaryDirectory() as scratch_dir:
         for upload in uploads:
             options: dict[str, Any] = {"scratch_dir": scratch_dir}
-            if "include_gitignore" in inspect.signature(upload).parameters:  # not in Ray 2.49
+            if "include_gitignore" in signature_of(upload).parameters:  # not in Ray 2.49
                 ignores = os.environ.get("RAY_RUNTIME_ENV_IGNORE_GITIGNORE")
                 options["include_gitignore"] = ignores != "1"
-            inspect.signature(upload).bind(runtime_env, **options)
+            signature_of(upload).bind(runtime_env, **options)
             try:
                 runtime_env = upload(runtime_env, **options)
             except TypeError as error:  # the signature matches, so a field has the wrong type

@@ -9,8 +9,6 @@ A forked process inherits the connection's memory but none of its threads. All R
 including `ray.init` and `ray.shutdown`.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools
@@ -18,7 +16,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
-from typing import Any, TypeVar
+from typing import Any
 
 import ray
 
@@ -30,8 +28,6 @@ from paxos_ray.retry import Deadline
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_internals import wrap_shutdown
 from paxos_ray.wire.errors import ProcessForked, RayNotInitialised
-
-T = TypeVar("T")
 
 SHUTDOWN_TIMEOUT_S = 1.0
 """How long this module may delay program exit, in seconds."""
@@ -57,7 +53,7 @@ def call_error() -> RayNotInitialised | ProcessForked | None:
     return shut_down() if _left else ray_client.unsupported()
 
 
-def wait(future: Future[T], timeout_s: float | None) -> T:
+def wait[T](future: Future[T], timeout_s: float | None) -> T:
     """Wait for a future and return its result.
 
     Raises `TimeoutError`, or `RayNotInitialised` if the connection to Ray ends in the meantime.

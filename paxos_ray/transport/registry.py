@@ -1,7 +1,5 @@
 """This process's clients: one per island incarnation and Ray connection."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time
@@ -86,7 +84,7 @@ def connect(island: str, credentials: Credentials) -> Client:
     """
     try:
         return _connected(island, credentials)
-    except (RayNotInitialised, ProcessForked):
+    except RayNotInitialised, ProcessForked:
         return cast(Client, _Unconnected(island, credentials))
 
 

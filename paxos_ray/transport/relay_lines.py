@@ -4,16 +4,12 @@ A deputy is called only while the coordinator is unavailable, but it is then nee
 so its line is opened in advance.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.interfaces import ProcessEnded
 from paxos_ray.core.position import Position

@@ -1,7 +1,5 @@
 """Ray options for starting a long-lived island process on a chosen node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy

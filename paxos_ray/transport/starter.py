@@ -6,8 +6,6 @@ starter behind, and the coordinator asks it to create each host. The starter als
 deleting the job's uploaded files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import pickle
@@ -100,7 +98,7 @@ class Starter:
             kept = call_store(
                 client, query_of(self._name, Store.deployments, ["environment"]), None
             )
-        except (UnknownObject, WrongKind):
+        except UnknownObject, WrongKind:
             return is_new
         except IslandReplaced:
             return False

@@ -1,7 +1,5 @@
 """The environment variables that `hosting.task_versions` uses to set up a Ray worker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -14,8 +14,6 @@ wakes the loop in the same short slices, and checks whether other tasks are star
 No wait depends on Ray's head node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -27,7 +25,6 @@ import time
 from collections.abc import Awaitable, Iterator
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
 
 import ray
 
@@ -44,8 +41,6 @@ from paxos_ray.transport.ray_internals import (
     waiting_demands,
 )
 from paxos_ray.transport.worker_process import in_worker, is_fork_of_worker
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -116,11 +111,11 @@ class TaskWaits:
         self._note_stall(began)
         return False
 
-    def watched(self, work: Awaitable[T]) -> Awaitable[T]:
+    def watched[T](self, work: Awaitable[T]) -> Awaitable[T]:
         """See `blocking.watched`."""
         return self._watch(work) if threading.current_thread() is threading.main_thread() else work
 
-    async def _watch(self, work: Awaitable[T]) -> T:
+    async def _watch[T](self, work: Awaitable[T]) -> T:
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
             self._loop, self._awaits = loop, {}
@@ -219,7 +214,7 @@ def _share_of_node(cpus: float) -> Iterator[bool]:
 def _try_lock(file: int, start: int, size: int) -> bool:
     try:
         lock_from(file, start, size)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True
 

@@ -1,7 +1,5 @@
 """The Ray tasks and Ray actors used by durable actor code."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """Detects this process's role in Ray. A worker runs either a series of tasks or one actor."""
 
-from __future__ import annotations
-
 import os
 import threading
 import warnings

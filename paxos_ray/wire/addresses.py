@@ -1,7 +1,5 @@
 """Reads the address of an island, which is a gateway's URL, a folder or a Ray cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

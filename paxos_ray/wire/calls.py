@@ -10,12 +10,10 @@ method, so a new call to an island on Ray must be a request (see `requests`).
 
 # mypy: disable-error-code=empty-body
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from paxos_ray.wire.requests import unknown_request_error
 
@@ -24,10 +22,6 @@ if TYPE_CHECKING:
     from paxos_ray.wire.large_values import Content
     from paxos_ray.wire.reports import IslandReport, Progress
     from paxos_ray.wire.settings import Autoscale, TargetSize
-
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
 
 
 class Receiver(Enum):
@@ -46,8 +40,8 @@ class Receiver(Enum):
     """The process that embeds the island. Through a gateway to Ray, there is little to do."""
 
 
-class Call(NamedTuple, Generic[R_co]):
-    """A method's name and arguments. Its result has the type `R_co`."""
+class Call[R](NamedTuple):
+    """A method's name and arguments. Its result has the type `R`."""
 
     method: str
     arguments: tuple[Any, ...]
@@ -61,7 +55,7 @@ class Route(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Method(Generic[P, R]):
+class Method[**P, R]:
     """A declared method.
 
     Attributes:
@@ -110,7 +104,7 @@ METHODS: Final[dict[str, Method[..., Any]]] = {}
 """The declared methods, by name."""
 
 
-def _declare(
+def _declare[**P, R](
     receiver: Receiver, *, blocks: bool, is_forwarded: bool, **traits: bool
 ) -> Callable[[Callable[P, R]], Method[P, R]]:
     def declare(signature: Callable[P, R]) -> Method[P, R]:

@@ -10,8 +10,6 @@ else is written in version 3.
 Starting with version 4, the most frequent messages have a shorter form (see `compact`).
 """
 
-from __future__ import annotations
-
 import pickle
 from contextvars import ContextVar
 from io import BytesIO

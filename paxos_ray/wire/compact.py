@@ -8,8 +8,6 @@ These forms are part of version 4 and must never change. A later version with mo
 forms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any

@@ -4,8 +4,6 @@ Environments contain the values of environment variables, so they are sent betwe
 never stored or displayed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple

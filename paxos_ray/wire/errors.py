@@ -1,7 +1,5 @@
 """The errors and warnings that an island can raise."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from os import PathLike

@@ -5,8 +5,6 @@ it is needed most when nothing can be committed. Copies are merged by event ID. 
 and messages may depend on it.
 """
 
-from __future__ import annotations
-
 import math
 import time
 import uuid

@@ -4,20 +4,16 @@ Types can gain fields. A new field must come last and have a default, and reader
 they do not recognize. A field is never removed, moved or repurposed.
 """
 
-from __future__ import annotations
-
 import copyreg
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel
 
 from paxos_ray.core import government, messages
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.tags import TAGS, class_of, classes_of
-
-T = TypeVar("T")
 
 BASELINE_VERSION = 3
 """The message version understood by every release that can share an island with this one."""
@@ -75,7 +71,7 @@ def _constructor(tag: int) -> Callable[[tuple[Any, ...]], Any]:
 # -- types by their released names -----------------------------------------------------------
 
 
-def from_fields(cls: type[T], fields: Any) -> T:
+def from_fields[T](cls: type[T], fields: Any) -> T:
     """Create an instance from its fields, dropping those that this release does not know."""
     untyped: Any = cls
     return cls(*fields[: len(_field_names(untyped))])

@@ -1,7 +1,5 @@
 """Ray node labels and label selectors, in Ray's syntax."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

@@ -6,8 +6,6 @@ The bytes consist of the number of buffers, their sizes and the buffers themselv
 is a pickle, and the rest are the large parts that it refers to, which avoids copying arrays.
 """
 
-from __future__ import annotations
-
 import pickle
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence

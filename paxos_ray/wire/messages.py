@@ -6,8 +6,6 @@ Legislators' requests and replies are therefore opaque bytes inside the messages
 coordinator reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, NamedTuple
 

@@ -1,17 +1,13 @@
 """Isolates each use of a private Ray API, so that a change in Ray breaks only that use."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable
 from functools import wraps
 from inspect import iscoroutinefunction
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from paxos_ray.wire.errors import UnsupportedRay
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 OLDEST_TESTED: Final = "2.49"
 NEWEST_TESTED: Final = "2.61"
@@ -34,7 +30,7 @@ def unsupported_ray(purpose: str, cause: object) -> UnsupportedRay:
     )
 
 
-def uses_private_ray(
+def uses_private_ray[F: Callable[..., Any]](
     purpose: str, fallback: Callable[..., object] | None = None
 ) -> Callable[[F], F]:
     """Decorate a function that depends on a private Ray API.

@@ -1,7 +1,5 @@
 """The reports that an island's processes make about themselves and each other."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import IntEnum

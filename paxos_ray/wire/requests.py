@@ -15,13 +15,17 @@ Two kinds of calls keep dedicated methods: the per-round and per-operation calls
 and are sent over lines, and previously released calls that have only one meaning.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, ClassVar, Final, Generic, NamedTuple, Self, TypedDict, TypeVar
-
-from typing_extensions import dataclass_transform
+from typing import (
+    Any,
+    ClassVar,
+    Final,
+    NamedTuple,
+    Self,
+    TypedDict,
+    dataclass_transform,
+)
 
 from paxos_ray.core.position import Position
 from paxos_ray.wire.environments import Origin
@@ -29,8 +33,6 @@ from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.events import Mark, Rows
 from paxos_ray.wire.reports import CitizenReport, DeputyReport, RayAddress
 from paxos_ray.wire.settings import Limits
-
-A_co = TypeVar("A_co", covariant=True)
 
 REQUEST: Final = "request"
 """An alias for any process's entry, for calling methods by name as in `RemoteProcess.ask`.
@@ -84,8 +86,8 @@ class Handler(NamedTuple):
 
 
 @dataclass_transform(frozen_default=True, kw_only_default=True)
-class Request(Generic[A_co]):
-    """A request whose response type is `A_co`. Each subclass is a frozen dataclass."""
+class Request[A]:
+    """A request whose response type is `A`. Each subclass is a frozen dataclass."""
 
     entry: ClassVar[str]
     """The Ray actor method that receives the request."""
@@ -115,7 +117,7 @@ class Request(Generic[A_co]):
         CLASSES[cls.__name__] = dataclasses.dataclass(frozen=True, kw_only=True)(cls)
 
     @classmethod
-    def handler(cls, function: Callable[[Self], A_co | Awaitable[A_co]]) -> Handler:
+    def handler(cls, function: Callable[[Self], A | Awaitable[A]]) -> Handler:
         """Pair this class with a function for `Handlers`. Async functions need an async actor."""
         return Handler(cls, function)
 
@@ -129,7 +131,7 @@ class Request(Generic[A_co]):
     def send(
         self,
         ask: Callable[[str, tuple[Any, ...], Callable[[Any, Exception | None], None]], None],
-        done: Callable[[A_co | None, Exception | None], None],
+        done: Callable[[A | None, Exception | None], None],
     ) -> None:
         """Send the request from an event loop, using a process's `ask` method.
 

@@ -1,7 +1,5 @@
 """An island's settings and the names of its Ray actors."""
 
-from __future__ import annotations
-
 import math
 import os
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ The island's key is derived from its secret and name. A separate key for each pu
 from that key and the root. Keys never appear in a `repr`. Without a secret, nothing is signed.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 A type keeps its tag forever, even if its class moves. Add new types at the end, with new tags.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """Hides the credentials in URLs that are displayed or logged."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import fields
 from os import PathLike

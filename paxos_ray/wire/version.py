@@ -3,4 +3,4 @@
 It cannot come from the package metadata, because Ray's `py_modules` ships code without metadata.
 """
 
-__version__ = "0.18.0"
+__version__ = "0.19.0"

@@ -1,7 +1,5 @@
 """The application into which tests write the parts of an agent, and what its followers see."""
 
-from __future__ import annotations
-
 from dataclasses import fields, is_dataclass
 from textwrap import dedent
 

@@ -1,8 +1,6 @@
 """These tests need Pydantic AI with its extras `openai` and `mcp`, and the server of FastMCP.
 Without the library they are not collected. The gate's step `agent` runs them."""
 
-from __future__ import annotations
-
 import os
 from importlib.util import find_spec
 

@@ -3,8 +3,6 @@
 Its model calls each tool that a word of the prompt names, and then answers with their results. It
 repeats its ids of tool calls, as some real ones do."""
 
-from __future__ import annotations
-
 import json
 import threading
 from contextlib import suppress

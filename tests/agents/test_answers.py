@@ -1,7 +1,5 @@
 """Followers end with the answer that an agent has accepted, and by default see no other."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from textwrap import dedent

@@ -1,7 +1,5 @@
 """Approvals and other external events are signals."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

@@ -1,7 +1,5 @@
 """The library's own suite for durable engines."""
 
-from __future__ import annotations
-
 import pytest
 from pydantic_ai.durable_exec import conformance
 

@@ -1,7 +1,5 @@
 """The conversation of the guide, and a long one."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

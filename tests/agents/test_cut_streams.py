@@ -1,7 +1,5 @@
 """A gateway closes a stream properly, but in the middle of the answer."""
 
-from __future__ import annotations
-
 import json
 from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace

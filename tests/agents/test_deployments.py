@@ -1,7 +1,5 @@
 """Agents under new code, by value, and on a real island."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

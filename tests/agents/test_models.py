@@ -1,7 +1,5 @@
 """Requests to a model are steps, and its text is output."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

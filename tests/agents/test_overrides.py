@@ -1,7 +1,5 @@
 """The library's tools for tests work on a test island. No test here may ask the provider."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import nullcontext

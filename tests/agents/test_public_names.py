@@ -1,7 +1,5 @@
 """The capability uses only the public names of this package and of the library."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tools and MCP calls are steps, with options of their own."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

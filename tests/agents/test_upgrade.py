@@ -1,8 +1,6 @@
 """A stored island of the oldest served release is upgraded while an application from source is in
 use: with pinned runs of two versions, an agent that awaits approval, and HTTP request keys."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The results of tools reach the model and the messages as they do with a plain agent."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pickle

@@ -1,7 +1,5 @@
 """The checks of the transfers pass for correct accounts, and find each kind of damage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

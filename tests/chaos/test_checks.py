@@ -1,7 +1,5 @@
 """The checks on invented histories: they must find each planted error."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A chaos client reports its calls to the ledger, even if responses are lost."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

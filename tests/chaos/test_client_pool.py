@@ -1,7 +1,5 @@
 """A run starts its clients, and stops all of them. The cluster is a fake."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

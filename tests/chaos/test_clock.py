@@ -1,7 +1,5 @@
 """The recorded interval of a call is never shorter than the real one."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A driver is an external program. Its output and its exit code are its results."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What each fault does, and which citizens it hits. The island is a fake."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path

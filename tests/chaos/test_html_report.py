@@ -1,7 +1,5 @@
 """The report of a run: on the terminal, as JSON, and as a self-contained HTML page."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Transfers between durable actors survive the loss of all processes of a stored island."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

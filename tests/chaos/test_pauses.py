@@ -1,7 +1,5 @@
 """Which waits of clients count as the pause after a fault, and how they are summed up."""
 
-from __future__ import annotations
-
 from paxos_ray.chaos.checks import CallReport
 from paxos_ray.chaos.html_report import longest
 from paxos_ray.chaos.pauses import Event, Pauses, Wait, by_kind, measure, usual_ms, waits

@@ -1,7 +1,5 @@
 """The calls of a client depend only on its name and the seed, and their results can be checked."""
 
-from __future__ import annotations
-
 from paxos_ray.chaos.random_calls import (
     EPOCH_S,
     KEYS,

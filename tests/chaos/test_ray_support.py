@@ -1,7 +1,5 @@
 """The actors of a chaos run: the ledger, and an agent on each node that runs functions there."""
 
-from __future__ import annotations
-
 import os
 import signal
 

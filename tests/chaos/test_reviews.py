@@ -1,7 +1,5 @@
 """The checks of the workflows pass for correct runs, and find each kind of damage."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

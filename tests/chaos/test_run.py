@@ -1,7 +1,5 @@
 """A run that fails or is interrupted cleans up. The island is a fake."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The schedule of faults depends only on the seed, and contains each kind of fault."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

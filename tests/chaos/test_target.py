@@ -1,7 +1,5 @@
 """Only processes of Ray actors are killed, and lost nodes are started again."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from pathlib import Path

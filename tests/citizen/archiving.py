@@ -1,7 +1,5 @@
 """A citizen that consists only of a log and a real archiver."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """For tests of work in other processes: lists the children of a process, and refuses threads."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """The only citizen of a stored island, without Ray. Its rows are idempotency keys."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from contextlib import contextmanager

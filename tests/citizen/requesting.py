@@ -1,7 +1,5 @@
 """Sends requests to a citizen's endpoints in this process."""
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 from paxos_ray.citizen.endpoints import CitizenEndpoints
@@ -12,7 +10,7 @@ from paxos_ray.wire.requests import BeginSnapshot, FetchSnapshot, ReportStatus, 
 A = TypeVar("A")
 
 
-def response_to(citizen: CitizenEndpoints, request: Request[A]) -> A:
+def response_to[A](citizen: CitizenEndpoints, request: Request[A]) -> A:
     result = getattr(citizen, request.entry)(request.plain())
     envelope = result.result if request.has_references else result
     return envelope[ANSWER]

@@ -1,7 +1,5 @@
 """The citizen on duty archives everything, whatever fails meanwhile."""
 
-from __future__ import annotations
-
 import threading
 import time
 import weakref

@@ -1,8 +1,6 @@
 """A stored citizen that is sent a log with a gap reads the missing entries from a donor. The
 citizens have no actors."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A citizen whose checkpoints of rows are held up or interrupted. The rows are idempotency keys."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from contextlib import closing

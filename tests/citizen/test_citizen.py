@@ -1,7 +1,5 @@
 """A citizen without its actor: invalid messages are rejected and change nothing."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 import time

@@ -1,7 +1,5 @@
 """A citizen's clock does not count time in which it or another citizen was busy."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

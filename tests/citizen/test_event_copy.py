@@ -1,7 +1,5 @@
 """A stored citizen's copy of the events survives its process, and its file can do no harm."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Work in a forked copy of the process: its result, and the cleanup if it cannot start."""
 
-from __future__ import annotations
-
 import gc
 import os
 import threading

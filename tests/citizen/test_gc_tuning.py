@@ -1,7 +1,5 @@
 """Garbage collection and freeing large objects do not block a citizen's process."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from types import SimpleNamespace

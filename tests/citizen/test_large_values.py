@@ -1,7 +1,5 @@
 """The large values that one citizen keeps in files."""
 
-from __future__ import annotations
-
 import os
 import random
 import threading

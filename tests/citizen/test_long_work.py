@@ -1,7 +1,5 @@
 """A citizen that is busy for long is not replaced, and causes no election."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

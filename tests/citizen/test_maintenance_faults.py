@@ -1,7 +1,5 @@
 """Large objects in a citizen with many open files, with too many, and with failing maintenance."""
 
-from __future__ import annotations
-
 import gc
 import os
 import resource

@@ -1,7 +1,5 @@
 """A citizen tells a hanging disk from long work."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

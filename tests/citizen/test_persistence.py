@@ -1,7 +1,5 @@
 """Checkpoints of a citizen that has a disk."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

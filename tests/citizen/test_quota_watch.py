@@ -1,7 +1,5 @@
 """The leader measures in slices, and writes each verdict once."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from paxos_ray.citizen.quota_watch import QuotaWatch

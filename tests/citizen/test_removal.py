@@ -1,7 +1,5 @@
 """A removed citizen deletes its files, and still works until its coordinator kills it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The state file of a citizen that has no actor: after a restore, a kill, and on a full disk."""
 
-from __future__ import annotations
-
 import os
 import traceback
 from contextlib import ExitStack, nullcontext

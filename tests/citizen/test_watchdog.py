@@ -1,7 +1,5 @@
 """The watchdog names a method that does not return."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.citizen.watchdog import STUCK_AFTER_S, Watchdog

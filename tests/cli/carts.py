@@ -1,7 +1,5 @@
 """The durable actors that the tests of commands and pages look at."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Fixtures that run `paxos-ray`, and an island for it, in the process of the test."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterator

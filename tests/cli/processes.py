@@ -1,7 +1,5 @@
 """Runs `paxos-ray` in a separate process, and finds its child processes."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys
@@ -48,6 +46,6 @@ def is_running(pid: int) -> bool:
     """Whether the process is running. A zombie has ended."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return state != "Z"

@@ -1,7 +1,5 @@
 """The workflows whose runs the tests of commands and pages look at."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

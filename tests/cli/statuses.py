@@ -1,7 +1,5 @@
 """The status of an invented island, for the tests of commands that print one."""
 
-from __future__ import annotations
-
 from paxos_ray import IslandStatus, Limits, NodeStatus, Position
 from paxos_ray.island.status import CitizenStatus, CoordinatorStatus
 

@@ -1,7 +1,5 @@
 """Incorrect usage is rejected before anything is started, and timeouts are passed on."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Commands find the Ray cluster that they connect to, and tasks run on it."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """Commands, the page and warnings show URLs without their credentials."""
 
-from __future__ import annotations
-
 import json
 import socket
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The program and the lists in docs/commands.md are correct."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Commands in code blocks, and those in the text that name the island `shop`, are 
 All others, and those in `NOT_RUN`, are checked against the program's commands and options.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The words of a text file do not depend on its encoding and line endings."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections import Counter
 from pathlib import Path

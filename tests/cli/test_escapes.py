@@ -1,7 +1,5 @@
 """No command passes control characters in user input to the screen."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`--json` prints valid JSON, and decoding the exact form of a value returns the same value."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import UTC, date, datetime, time, timedelta

@@ -1,7 +1,5 @@
 """Commands with `--address FOLDER`, with and without a program that embeds the island."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Each command has a help page that fits the terminal, for `-h` and `--help`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

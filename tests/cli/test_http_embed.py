@@ -1,7 +1,5 @@
 """`paxos-ray http --embed`, and other commands in other processes."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`paxos-ray http` over Ray Client, whose server is restarted as it is with the head."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The program imports a command only when it is used."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Finding the Ray clusters of a machine by its processes."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

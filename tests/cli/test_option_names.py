@@ -1,7 +1,5 @@
 """Each option states its name. Typer would derive one, and 0.27.3 derives `--ADDRESS`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

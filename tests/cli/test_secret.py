@@ -1,7 +1,5 @@
 """A secret does not depend on the encoding and the line ending of its file."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands exit without a traceback if they are interrupted, or if nobody reads their output."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -4,8 +4,6 @@ The network loses, duplicates and reorders requests and responses. Consensus is 
 makes a schedule cheap. Run many with `python -m tests.client.pipelined_schedule 5000`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from functools import partial

@@ -1,7 +1,5 @@
 """How a client handles responses and failed calls, with a scripted coordinator."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

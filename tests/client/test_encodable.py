@@ -1,7 +1,5 @@
 """Calls that cannot be encoded, on a real island."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import pytest

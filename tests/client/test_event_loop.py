@@ -1,7 +1,5 @@
 """The end of a program whose event loops still run."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Whether values that need a newer island are sent, while it responds late, or not at all."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

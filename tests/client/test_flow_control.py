@@ -1,7 +1,5 @@
 """Which calls a client may send, and which must wait for capacity."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

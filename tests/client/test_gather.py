@@ -1,7 +1,5 @@
 """Waiting for several responses, in threads and in coroutines."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

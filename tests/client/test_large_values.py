@@ -1,7 +1,5 @@
 """Sending a large value to citizens that do not take it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

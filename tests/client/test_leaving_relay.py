@@ -1,7 +1,5 @@
 """A client turns to the deputy as soon as the coordinator announces its restart."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import Future
 from unittest.mock import Mock

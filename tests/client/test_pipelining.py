@@ -1,7 +1,5 @@
 """A client keeps many calls in flight to a distant relay, and batches them for a nearby one."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

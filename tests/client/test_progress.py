@@ -1,7 +1,5 @@
 """The progress of a long operation, when standard error is a file or a pipe."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Waiting for a response, giving up, and waiting again."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

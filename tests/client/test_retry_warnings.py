@@ -1,7 +1,5 @@
 """Which failures of its calls a client logs."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

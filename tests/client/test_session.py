@@ -1,7 +1,5 @@
 """What a client sends again, and when it gives up a session."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable

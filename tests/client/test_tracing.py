@@ -1,7 +1,5 @@
 """Calls as spans of OpenTelemetry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -10,8 +10,6 @@ terminal. All commands require root. Node 0 is the head. For example:
     python -m tests.cluster heal
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -7,8 +7,6 @@ Each command runs in its own PID, mount and network namespaces, so it cannot rea
 and everything it starts exits with it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

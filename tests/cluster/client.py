@@ -4,8 +4,6 @@ This lets a test use an island from any side of a network partition. Functions a
 so they must be in modules that the other process can import.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import pickle
@@ -70,7 +68,7 @@ class Client:
                     self.close()
                     raise NoConnection(f"machine {machine}: not within {_CONNECT_S:g} s")
             trouble = self._line.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             trouble = "the process has ended"
         if trouble is not None:
             self.close()
@@ -117,7 +115,7 @@ class Client:
                     future.set_result(value)
                 else:
                     future.set_exception(value)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             with self._lock:
                 lost = list(self._calls.values())
                 self._calls.clear()
@@ -152,7 +150,7 @@ def serve(line: Connection, cluster: str, here: str) -> None:
     while True:
         try:
             asked = line.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             os._exit(0)  # the parent process is gone
         threading.Thread(target=answer, args=asked, daemon=True).start()
 

@@ -1,7 +1,5 @@
 """Runs `paxos-ray` and Ray commands on the test cluster's head."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A network-namespace cluster that is shared by all tests and repaired between them."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Iterator

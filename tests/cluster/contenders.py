@@ -1,7 +1,5 @@
 """Processes that compete for locks, permits, elections and queue items, and keep a `Ledger`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -4,8 +4,6 @@ A link's packets pass through a `wirefilter`, which delays them. Requires the De
 `vde-switch`, `vde-wirefilter` and `iputils-ping`.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

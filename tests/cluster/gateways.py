@@ -1,7 +1,5 @@
 """Gateways on the nodes of a test cluster, and a machine that can reach only their port."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Runs `contenders` in tasks, drivers and gateways' clients, and injects faults among them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -3,8 +3,6 @@
 The ledger is one file that all processes append to. They share the computer's monotonic clock.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter, defaultdict

@@ -3,8 +3,6 @@
 Tests run these functions in a client through `Client.call`.
 """
 
-from __future__ import annotations
-
 import paxos_ray
 from tests.support.soon import SOON_S, until
 

@@ -1,7 +1,5 @@
 """`python -m tests.cluster.guard PID`: wait for that process to exit, then clean up after it."""
 
-from __future__ import annotations
-
 import select
 import sys
 

@@ -4,8 +4,6 @@
 one of the cluster's namespaces but is still root on the computer.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -6,8 +6,6 @@ leftovers from a killed owner can be identified. Requires root and Debian's `ipr
 `iptables`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -251,7 +249,7 @@ def _started_at(pid: int) -> str:
     """Return a process's start time in ticks since boot, which distinguishes reused PIDs."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
     return fields[19]
 

@@ -5,8 +5,6 @@ Machine 0 is the head. It runs Ray's control service and has no CPU for anything
 for Ray's files and its own shared memory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

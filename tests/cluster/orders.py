@@ -1,7 +1,5 @@
 """Operations on `examples/shop` that `test_shop.py` runs in a client without the shop's code."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Gives each machine a small disk that a test can fill, and writes to an island stored there."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The server runs on the hub, which every machine can reach and no machine fault a
 had its own machine. It writes nothing to disk.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

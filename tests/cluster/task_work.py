@@ -1,7 +1,5 @@
 """Ray tasks and actors that hold or wait for standard objects, for `Client.call`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import ray

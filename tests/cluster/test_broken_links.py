@@ -4,8 +4,6 @@ The cluster has three worker nodes and Ray's default health checks. No test meas
 stays broken until the calls have returned, so they cannot have taken it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

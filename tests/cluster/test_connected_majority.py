@@ -5,8 +5,6 @@ checks that Ray still lists the lost nodes after the work has resumed.
 `tests/coordinator/test_connected_majority.py` covers many more faults in virtual time.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Detached steps on nodes that Ray drains."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -3,8 +3,6 @@
 The cluster has Ray's default health checks, so a coordinator that is cut off briefly survives.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from functools import partial

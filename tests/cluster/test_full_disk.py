@@ -1,7 +1,5 @@
 """Another program fills the disk of one node. `tests/island/test_full_disk.py` fills them all."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

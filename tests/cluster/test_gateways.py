@@ -1,7 +1,5 @@
 """Clients outside the cluster keep working while the head is down, or a gateway is cut off."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

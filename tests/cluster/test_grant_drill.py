@@ -1,7 +1,5 @@
 """Healthy holders keep their grants and never overlap, whatever happens to the others."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

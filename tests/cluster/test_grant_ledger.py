@@ -1,7 +1,5 @@
 """The audit of the grant drill reports each kind of violation, unless a fault explains it."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Any
 

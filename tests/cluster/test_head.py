@@ -4,8 +4,6 @@ It keeps its state in a Redis server that runs apart from the nodes. While it is
 be started, and Ray reports no deaths.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

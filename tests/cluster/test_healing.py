@@ -4,8 +4,6 @@ Meanwhile a client increments a counter and checks each response. At the end all
 the same state.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Nodes join late: with the files of an earlier island, or in place of a drained node."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

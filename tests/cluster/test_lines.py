@@ -1,8 +1,6 @@
 """An island continues while its lines are cut, but not Ray's connections; and the other way
 round."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Islands on clusters that are full, or have spot nodes and nodes with accelerators."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The driver that breaks the network and nodes of a cluster of namespaces for chaos."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

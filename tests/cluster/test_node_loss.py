@@ -4,8 +4,6 @@ The cluster has three worker nodes and Ray's default health checks. No test meas
 checks that Ray still lists the node after the work has resumed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

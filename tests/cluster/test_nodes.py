@@ -1,7 +1,5 @@
 """The cluster that the other tests use: faults work as intended, and nothing is left behind."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -25,7 +23,7 @@ def state(pid: int) -> str:
     """The state of a process in /proc, such as S, T or Z. Empty if there is no such process."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 

@@ -3,8 +3,6 @@
 The cluster has three worker nodes and Ray's default health checks.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """On which nodes citizens run, and how they move when nodes are lost and added."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -4,8 +4,6 @@ Every node returns with its disk, a new address and a new node ID. The cluster h
 docs/kuberay-stored.yaml and Ray's default health checks, and runs the manifest's launch command.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,8 +1,6 @@
 """`examples/shop` goes through releases, kills and a restore, on nodes that do not have its
 files."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A slow node loses the leader and the coordinator."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import work

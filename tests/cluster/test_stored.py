@@ -1,7 +1,5 @@
 """A stored island outlives its cluster. Each machine has a disk of its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray import StorageError

@@ -1,7 +1,5 @@
 """Ray gives up on the coordinator's node although it keeps running, and starts another."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster import work

@@ -3,8 +3,6 @@
 These functions run in a client on one of the machines, through `Client.call`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 import uuid

@@ -4,8 +4,6 @@ It kills their processes and hosts, deploys new code and cancels some runs, whil
 injects node faults. When its standard input closes, it lets all runs finish.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

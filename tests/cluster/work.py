@@ -1,7 +1,5 @@
 """Functions that the tests run in clients on the machines, through `Client.call`."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """Stand-ins for the actors of citizens, and for `ray.kill`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 from types import SimpleNamespace

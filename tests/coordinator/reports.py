@@ -1,7 +1,5 @@
 """Invented reports of a coordinator."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray import Position

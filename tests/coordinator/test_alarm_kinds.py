@@ -1,7 +1,5 @@
 """Each alarm has a stable kind, which appears in the status, the metrics and the manual."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

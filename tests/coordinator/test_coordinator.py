@@ -1,7 +1,5 @@
 """How relays handle failures of their essential tasks, without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """An idle deputy's knowledge of its island, and its placement."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What the status says and advises while Ray's head or a majority of the voters is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from dataclasses import replace

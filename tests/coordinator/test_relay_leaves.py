@@ -1,7 +1,5 @@
 """Before a restart a relay tells its clients, with an error that clients of all releases know."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Two relays serve one island at the same time, and the clients of both get responses soon."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from types import SimpleNamespace

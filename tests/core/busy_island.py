@@ -1,7 +1,5 @@
 """A seeded run of the protocol, which tests repeat in other processes."""
 
-from __future__ import annotations
-
 import hashlib
 import pickle
 import random

@@ -4,8 +4,6 @@ The seed picks the fault rates. Messages are lost, delayed, duplicated and parti
 crash between calls or in the middle of a save, alone or all together, and restart from their files.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import pickle

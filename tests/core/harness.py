@@ -5,8 +5,6 @@ A test can then take single pulses, deliver single envelopes, return any replies
 run. `check` compares all logs, position by position.
 """
 
-from __future__ import annotations
-
 import inspect
 import textwrap
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """A hypothesis state machine that controls every message of an island, using scenario commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import SimpleNamespace
 from typing import Any, ClassVar, TypeVar
@@ -392,12 +390,12 @@ class IslandMachine(RuleBasedStateMachine):
         )
 
 
-def pick(items: Sequence[Item], place: int) -> Item:
+def pick[Item](items: Sequence[Item], place: int) -> Item:
     """Return one of `items`, counted from the last."""
     return items[-1 - place % len(items)]
 
 
-def without(items: Sequence[Item], aside: int) -> list[Item]:
+def without[Item](items: Sequence[Item], aside: int) -> list[Item]:
     """Return those whose bit in `aside` is not set."""
     return [item for at, item in enumerate(items) if not aside >> at & 1]
 

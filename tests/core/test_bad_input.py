@@ -1,7 +1,5 @@
 """Invalid input is rejected and changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

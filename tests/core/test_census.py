@@ -1,7 +1,5 @@
 """The census: what a citizen knows and reports about others, under the current government only."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Each row of the table of changes: as a pure function, and when the leader chooses it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Descriptions of messages, as people read them in logs and traces."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.core import changes

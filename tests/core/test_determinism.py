@@ -1,7 +1,5 @@
 """The same calls in the same order give the same outbox and the same log, bit for bit."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

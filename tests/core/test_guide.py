@@ -1,7 +1,5 @@
 """The Legislator guide's code runs as shown, and survives crashes and a faulty network."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The log against a plain list."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from collections.abc import Callable

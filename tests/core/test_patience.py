@@ -1,7 +1,5 @@
 """How timeouts grow and shrink."""
 
-from __future__ import annotations
-
 from paxos_ray.core import Legislator
 from paxos_ray.core.patience import MAX_STRETCH, Patience
 

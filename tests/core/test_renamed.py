@@ -1,7 +1,5 @@
 """Positions by their earlier name, `promise`."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`Legislator.resume` rejects malformed state with a typed error, and changes nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray import InvalidArgument, Legislator

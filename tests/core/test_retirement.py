@@ -1,7 +1,5 @@
 """Recovery: if the majority is lost for good, the survivors found a new island from their logs."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the Legislator guarantees to the code that relays its pulses and wakes it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

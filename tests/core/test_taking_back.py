@@ -1,7 +1,5 @@
 """A change of government that cannot be completed, as some citizens are silent and none is dead."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.core import Government, Pulse

@@ -1,7 +1,5 @@
 """A guest whose undo follows a hotel's run, which waits for an approval."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A value that is too large for the log, and one that fills an island."""
 
-from __future__ import annotations
-
 SIZE = 5 << 20
 LARGE = bytes(SIZE)
 

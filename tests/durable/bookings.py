@@ -1,7 +1,5 @@
 """Steps that go on after they were stopped, as the beginning of a workflow's body in `orders`."""
 
-from __future__ import annotations
-
 PRELUDE = """
         def book(name, asks=False):
             from tests.durable import outside

@@ -6,8 +6,6 @@ A count is that of the package's functions for one call, message, step or run, i
 host or the store. Lines and consensus are left out. It depends on no clock: see `lockstep`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

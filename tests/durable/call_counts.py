@@ -1,7 +1,5 @@
 """Counts the package's Python calls in each case, and prints them as JSON: see `call_budgets`."""
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import itertools

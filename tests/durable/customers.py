@@ -1,7 +1,5 @@
 """An actor that leaves a marker in each place where the island can have its data."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

@@ -5,8 +5,6 @@ warning must name the cause; and there must be no other warning.
 python -m tests.durable.drawn_classes FIRST_SEED COUNT
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

@@ -8,8 +8,6 @@ On Ray the island is stored, hosts are killed as processes, and backups are file
 
 # ruff: noqa: T201 - it is a command
 
-from __future__ import annotations
-
 import os
 import pickle
 import signal

@@ -10,8 +10,6 @@ A seed fixes the jobs and the choices of the operator, but not the order of the 
 rules hold for any such order. A single seed that fails also prints its jobs, commands and effects.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys

@@ -4,8 +4,6 @@ The workflow has *parts*: its first call, each continuation, and each child is o
 no loop around a step, so each step has a label of its own.
 """
 
-from __future__ import annotations
-
 from itertools import count
 from random import Random
 from textwrap import indent

@@ -4,8 +4,6 @@ The method notes the result of each step, which names its attempt. No answer may
 was never committed, or lack one that an earlier answer has had in the same attempt at the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ ledger. Each migration appends its name to the actor's state.
     python -m tests.durable.drawn_releases FIRST_SEED COUNT
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from dataclasses import dataclass, field, replace

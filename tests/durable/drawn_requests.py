@@ -13,8 +13,6 @@ python -m tests.durable.drawn_requests FIRST_SEED COUNT
 A seed fixes the test's choices, but not the order of the threads.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import warnings

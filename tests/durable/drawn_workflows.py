@@ -11,8 +11,6 @@ A seed fixes the workflow and the choices of the test, but not the order of the 
 single seed that fails also prints its workflow, and what was done to it.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

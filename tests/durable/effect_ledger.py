@@ -1,7 +1,5 @@
 """What the steps of a drawn workflow have really done, and the rules that this must obey."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

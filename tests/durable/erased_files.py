@@ -1,7 +1,5 @@
 """Searches an island's files for the markers of `customers`, and controls when scrubs run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path

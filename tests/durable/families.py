@@ -1,7 +1,5 @@
 """A class whose runs start children in each possible way."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Draws the jobs of `drawn_families`. Each job is one run, and has an actor of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from random import Random

@@ -12,8 +12,6 @@
 The ledger never asks the island. It knows only the calls of steps, and what the operator has done.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """What a citizen reports of an invented group of durable actors."""
 
-from __future__ import annotations
-
 BACKLOG = {"waiting": 2, "dead": 0, "bytes": 50, "max_waiting": 100}
 SUMMARY = {
     **BACKLOG,

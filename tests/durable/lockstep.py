@@ -4,8 +4,6 @@ They are the real ones. Only their scheduling is replaced: the clocks, the threa
 the transport. That cannot be undone, so it needs a process of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """The program into which tests write the body of a workflow, and the fixtures that deploy it."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from types import ModuleType

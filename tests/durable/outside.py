@@ -1,8 +1,6 @@
 """The world outside the actors. Their classes are copied with their global variables, so methods
 import this module when they run."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

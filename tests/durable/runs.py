@@ -1,7 +1,5 @@
 """Watches runs on a test island, and sends them signals."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.durable import outside

@@ -1,7 +1,5 @@
 """Callees with large results, which show how long the idempotency keys of steps are kept."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

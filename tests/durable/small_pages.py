@@ -1,7 +1,5 @@
 """Shrinks the store's pages, so that short tests exercise the code that reads several pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Shows that the state of a test island survives a snapshot."""
 
-from __future__ import annotations
-
 import pickle
 
 

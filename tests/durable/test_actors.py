@@ -1,7 +1,5 @@
 """Durable actors by key: calls, states, errors, and slow methods."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

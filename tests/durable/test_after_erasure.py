@@ -1,7 +1,5 @@
 """What followers, repeated requests and other groups see when an actor is erased."""
 
-from __future__ import annotations
-
 import warnings
 from typing import Any
 

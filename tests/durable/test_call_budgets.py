@@ -1,7 +1,5 @@
 """Calls, messages and steps make no more Python calls than their budgets allow."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.durable.call_budgets import ADVICE, Counts, measure, recorded, totals, violations

@@ -1,7 +1,5 @@
 """`context()` in a thread that a step starts."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

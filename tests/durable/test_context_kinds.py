@@ -1,7 +1,5 @@
 """`context(kind)` returns the method's context only if it is of that kind."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

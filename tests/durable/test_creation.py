@@ -1,7 +1,5 @@
 """`Actors.create`, which passes an actor its own constructor arguments."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import sys

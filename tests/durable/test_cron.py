@@ -1,8 +1,6 @@
 """Schedules of durable actors: no firing is lost or doubled, and nothing but its actor stops
 one."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import sys

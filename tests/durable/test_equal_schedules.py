@@ -1,7 +1,5 @@
 """Arguments that are equal give the same schedule, however they are pickled."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pydantic

@@ -1,7 +1,5 @@
 """A step that outlives its actor's erasure can clean up, but can store no more data."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import sys

@@ -1,7 +1,5 @@
 """`Actors.erase` leaves nothing of an actor, and its keys still prevent a repetition."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 import threading

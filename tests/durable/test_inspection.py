@@ -1,7 +1,5 @@
 """`Actors.inspect` shows stored states without their classes."""
 
-from __future__ import annotations
-
 import pickle
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterator

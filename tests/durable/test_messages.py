@@ -1,7 +1,5 @@
 """Messages from programs and methods, and the timers of durable actors."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Schedules after downtime, behind a busy actor, and after the clock is set back."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from datetime import UTC, datetime, timedelta

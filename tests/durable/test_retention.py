@@ -1,7 +1,5 @@
 """`keep_idle_actors_s` and `keep_failed_runs_s`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import suppress

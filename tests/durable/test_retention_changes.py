@@ -1,7 +1,5 @@
 """When a changed time of retention applies, and where it shows."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

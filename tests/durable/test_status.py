@@ -1,7 +1,5 @@
 """The status, alarms and metrics of durable actors, from the reports of citizens."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

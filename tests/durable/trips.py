@@ -1,7 +1,5 @@
 """A parent that reaches a hotel's run in one of several ways, for tests of their shared rules."""
 
-from __future__ import annotations
-
 import asyncio
 
 import paxos_ray
@@ -110,6 +108,6 @@ class Trip:
     async def with_fallback(self, way, hotel, options):
         try:
             await reach(way, hotel, options, in_function=False)
-        except (SoldOut, paxos_ray.WrongRunState):
+        except SoldOut, paxos_ray.WrongRunState:
             await step(note, "invoiced")
         await context().receive("end")

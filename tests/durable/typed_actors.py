@@ -1,7 +1,5 @@
 """The static types of durable actors. Only mypy reads this file."""
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 from paxos_ray import (

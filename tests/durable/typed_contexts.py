@@ -1,7 +1,5 @@
 """The static types of contexts. Only mypy reads this file. It reports each unused `ignore`."""
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 from paxos_ray import ActorContext, Actors, Context, Counter, RunContext, StepContext, context

@@ -1,7 +1,5 @@
 """The static types of workflows. Only mypy reads this file. It reports each unused `ignore`."""
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 import ray

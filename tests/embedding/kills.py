@@ -4,8 +4,6 @@ Checks that no acknowledged write is lost, and that nothing takes effect twice.
     python -m tests.embedding.kills 200 [SEED]
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import pkgutil

@@ -1,7 +1,5 @@
 """Programs that embed the island "shop", for tests of the processes beside them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

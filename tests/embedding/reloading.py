@@ -1,7 +1,5 @@
 """An application that is edited under a reloader, while it has open runs."""
 
-from __future__ import annotations
-
 import os
 import time
 

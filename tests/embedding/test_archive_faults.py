@@ -1,7 +1,5 @@
 """An embedded island's archive during outages, with damaged files, and with slow uploads."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

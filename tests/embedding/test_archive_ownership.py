@@ -1,7 +1,5 @@
 """Which folder may continue an archive: outdated copies, takeovers and `auto_restore`."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Configuration mistakes and archive damage must be reported before they cause data loss."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from functools import partial

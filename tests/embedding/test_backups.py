@@ -1,7 +1,5 @@
 """Backups, restores and archives of an embedded island."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """An embedded island follows the real clock. `pytest --embedded` stops that clock."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

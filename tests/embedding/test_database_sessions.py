@@ -1,7 +1,5 @@
 """The guide's SQLAlchemy session per context keeps concurrent async steps apart."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Schedules, joined starts and quotas on an embedded island, across restarts and clock changes."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Warnings about edits whose harm would otherwise appear much later."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Edits of the code of an embedded island: between its starts, and in a notebook."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from types import ModuleType

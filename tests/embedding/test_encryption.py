@@ -1,7 +1,5 @@
 """Encrypted backups and archives."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

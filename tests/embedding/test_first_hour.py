@@ -1,7 +1,5 @@
 """What a newcomer meets: an embedded island is quiet, and follows each edit."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Which folders `embed` accepts: an island must never run twice."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

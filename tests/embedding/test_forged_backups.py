@@ -1,7 +1,5 @@
 """A small forged file must not fill the memory, and a genuine one must open however large it is."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from contextlib import contextmanager

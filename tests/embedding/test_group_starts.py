@@ -1,7 +1,5 @@
 """When the groups of an embedded island get their hosts."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

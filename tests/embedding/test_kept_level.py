@@ -1,7 +1,5 @@
 """An embedded island's feature level, and files in which that level is kept."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

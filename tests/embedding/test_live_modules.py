@@ -1,7 +1,5 @@
 """A pinned run uses the program's own modules, with their configuration, if they are unchanged."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import shutil

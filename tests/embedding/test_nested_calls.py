@@ -1,7 +1,5 @@
 """A replicated method cannot find its embedded island, just as on Ray."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

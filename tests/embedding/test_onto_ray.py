@@ -1,7 +1,5 @@
 """A folder goes from a process onto Ray, and back while its island has one citizen."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A start warns if its id belongs to a run that only downtime has kept from expiring."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

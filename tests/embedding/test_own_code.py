@@ -1,7 +1,5 @@
 """The hosts of an embedded island run the program's own classes, functions and variables."""
 
-from __future__ import annotations
-
 import io
 import logging
 import pdb

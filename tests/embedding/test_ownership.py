@@ -1,7 +1,5 @@
 """One process has an island's directory."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

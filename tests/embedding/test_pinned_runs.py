@@ -1,7 +1,5 @@
 """A pinned run of the program's own class does not depend on the files on disk."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 

@@ -1,7 +1,5 @@
 """The parent of a reloader leaves the island to its child, and no other program does."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.embedding.owners import Programs

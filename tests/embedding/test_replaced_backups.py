@@ -1,7 +1,5 @@
 """A backup that replaces another deletes the unused large values, and only those."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

@@ -1,7 +1,5 @@
 """Groups that are still stored, although the program no longer passes their class."""
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The env files of groups whose hosts share one process."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

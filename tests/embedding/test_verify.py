@@ -1,7 +1,5 @@
 """`verify` and its command, on the files of real islands."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import shutil

@@ -1,7 +1,5 @@
 """Checks for actors whose code attaches to a gateway of the island that runs them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """A client that answers the calls of handles by a script."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from types import SimpleNamespace

@@ -1,8 +1,6 @@
 """Waiting for locks, queues and barriers, step by step and without Ray. No request is left
 behind."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

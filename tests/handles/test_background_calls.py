@@ -1,7 +1,5 @@
 """All requests that their callers no longer wait for are withdrawn, many at a time."""
 
-from __future__ import annotations
-
 from concurrent.futures import wait
 from typing import Any
 

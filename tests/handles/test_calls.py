@@ -1,7 +1,5 @@
 """Calling a method of a handle on a real Ray, and what a call returns."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import uuid

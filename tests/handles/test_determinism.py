@@ -1,7 +1,5 @@
 """`deploy` and `upgrade` warn of clocks, random numbers and remote calls, with method and line."""
 
-from __future__ import annotations
-
 import datetime
 import functools
 import inspect

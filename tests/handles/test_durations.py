@@ -1,7 +1,5 @@
 """Every duration can be an integer, a float or a `timedelta`."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator

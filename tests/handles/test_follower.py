@@ -1,7 +1,5 @@
 """Copies that are closed while they start to follow an object."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A live holder is told when it loses a lock, permits, leadership or a queue item."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Locks, semaphores and items that are held during a `with` block, and errors if they are lost."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

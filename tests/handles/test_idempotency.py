@@ -1,7 +1,5 @@
 """Idempotency keys, as programs use them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass

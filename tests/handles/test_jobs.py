@@ -1,7 +1,5 @@
 """A queue of jobs, as its workers and callers see it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pickle

@@ -1,7 +1,5 @@
 """Large maps on a real island, whose citizens die."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Idempotency keys of large maps."""
 
-from __future__ import annotations
-
 import inspect
 from unittest.mock import create_autospec
 

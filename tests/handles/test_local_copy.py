@@ -1,7 +1,5 @@
 """A copy of a map follows it by itself. Here the island is in this process."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

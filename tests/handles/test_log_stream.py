@@ -1,7 +1,5 @@
 """The log as a stream, on a real Ray: in order, without a gap, each entry once."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

@@ -1,7 +1,5 @@
 """A recovery loses the end of the log while clients wait. No event says what it has undone."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

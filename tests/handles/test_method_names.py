@@ -1,7 +1,5 @@
 """`call` and `typed_method` find the method of a function, whatever its `__name__` is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import wraps
 from types import FunctionType

@@ -1,8 +1,6 @@
 """A method that uses a handle gets `NestedCall` immediately, instead of waiting for its own
 island."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from datetime import date
 from typing import Any

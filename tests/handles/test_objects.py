@@ -1,7 +1,5 @@
 """Objects of users' classes on a real Ray, while citizens are killed, added, or diverge."""
 
-from __future__ import annotations
-
 import os
 import signal
 import uuid

@@ -1,7 +1,5 @@
 """Several calls of `options` add up."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Pages of maps and sets are limited by bytes."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray import InvalidArguments, testing

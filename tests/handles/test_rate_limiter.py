@@ -1,7 +1,5 @@
 """Rate limiters as programs use them."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import signal

@@ -1,7 +1,5 @@
 """Whether a replicated method can send a message is the same on every citizen."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,8 +1,6 @@
 """Partitions of work are spread over the live processes. Here the island is in this
 process, and each client stands for one."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,8 +1,6 @@
 """Waiting calls whose timeout is shorter than a round trip to the island. Each tries once, waits
 for the response, and leaves nothing behind if it does not succeed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import uuid

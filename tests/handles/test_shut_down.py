@@ -1,7 +1,5 @@
 """A stream cannot start on an island that was shut down. One that has started just ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """How a log stream fetches, ends and fails, with an island that the test controls."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """Timeouts of calls to an island that does not respond."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from types import SimpleNamespace

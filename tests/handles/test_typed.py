@@ -1,7 +1,5 @@
 """Maps, lists and sets with `of`. Their static types are in `typed_values`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import pickle
@@ -13,7 +11,7 @@ from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -104,7 +102,7 @@ class Hidden(BaseModel):
     token: str | None = Field(None, exclude=True)
 
 
-class Box(BaseModel, Generic[T]):
+class Box[T](BaseModel):
     content: T
 
 

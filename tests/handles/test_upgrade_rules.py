@@ -1,7 +1,5 @@
 """An object remembers its former classes and its migrations."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """Watching objects on a real Ray: each event arrives once and in order, though citizens die."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The static types of handles with and without `of`. Only type checkers read this file."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, assert_type

@@ -8,8 +8,6 @@ work afterwards, and it must not be `healthy` while work is stalled.
     python -m tests.hosting.bursts BURST…            # each alone, at its full size
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

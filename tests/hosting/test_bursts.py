@@ -1,7 +1,5 @@
 """A few seeds of `bursts`, and those kinds whose trouble needs a real host at their full size."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """Ray's tasks and actors get the classes of their own version of the code, from any host."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 

@@ -1,7 +1,5 @@
 """Detached steps on Ray: their processes, their resources, and what they outlive."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Hosts run as a Ray actor of the job that has deployed them would."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

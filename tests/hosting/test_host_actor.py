@@ -1,7 +1,5 @@
 """The end of a host's process."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """Durable actors on Ray: their hosts die, freeze, scale and get new code while they are called."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Limits on Ray: the supervisor frees the permits of a host only when its process is gone."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

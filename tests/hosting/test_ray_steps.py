@@ -1,7 +1,5 @@
 """Ray's tasks and actors behave in steps as they do elsewhere, or an error says why not."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

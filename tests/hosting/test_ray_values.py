@@ -1,7 +1,5 @@
 """Handles of Ray's actors and ObjectRefs in durable actors."""
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The large values of runs on Ray: in its tasks, in backups and in archives."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

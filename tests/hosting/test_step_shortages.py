@@ -1,7 +1,5 @@
 """How Ray's queue of resources reaches the status of a run, and the island's alarms."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

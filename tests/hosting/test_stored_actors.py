@@ -1,7 +1,5 @@
 """Durable actors with storage, backups, archives and recovery."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

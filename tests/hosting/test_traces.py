@@ -1,7 +1,5 @@
 """A run is one trace on Ray, with each way in which the guide gives processes a provider."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

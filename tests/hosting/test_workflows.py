@@ -1,7 +1,5 @@
 """Workflows on Ray: its tasks and actors as steps, and runs in backups."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,8 +1,6 @@
 """`python -m tests.hosting.workflow_kills N`: kills all processes of a stored island N times, while
 the workflows of `paxos-ray chaos` run, and makes that command's checks."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,16 +1,22 @@
 """The classes for the tests of declared keys, of fields and of progress."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypeVar
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    NamedTuple,
+    NewType,
+    NotRequired,
+    TypeVar,
+)
 
 import pydantic
 from pydantic import BaseModel, ConfigDict, Field, PlainValidator, RootModel
-from typing_extensions import TypeAliasType, TypedDict
+from typing_extensions import TypedDict
 
 import paxos_ray
 from paxos_ray import TenantKey, context
@@ -61,7 +67,7 @@ class Checked:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     content: T
 
 
@@ -70,7 +76,7 @@ class KeyBox(Box[TenantKey]):
     pass
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](BaseModel):
     items: list[T]
 
 
@@ -89,7 +95,7 @@ class Outside(TypedDict):
     to: str
 
 
-class Slot(TypedDict, Generic[T]):
+class Slot[T](TypedDict):
     content: T
 
 
@@ -99,7 +105,7 @@ class Early(BaseModel):
     to: Customer
 
 
-class EarlyPage(BaseModel, Generic[T]):
+class EarlyPage[T](BaseModel):
     items: dict[T, Late]
 
 
@@ -115,8 +121,8 @@ class Late(BaseModel):
     pass
 
 
-Tree = TypeAliasType("Tree", "TenantKey | list[Tree]")
-Several = TypeAliasType("Several", list[T], type_params=(T,))
+type Tree = TenantKey | list[Tree]
+type Several[T] = list[T]
 Customer = NewType("Customer", TenantKey)
 
 # An annotation, JSON for it, and the value for which that stands when keys have the prefix `p`.

@@ -1,7 +1,5 @@
 """Servers for a group on a test island. FastAPI is imported late, to keep the collection quick."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

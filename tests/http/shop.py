@@ -1,7 +1,5 @@
 """The class that the tests of the router serve."""
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """The files of the guide to FastAPI pass their tests, and work in development and in production."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The examples of the guide, with the command, curl and a browser."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

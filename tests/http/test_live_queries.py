@@ -1,7 +1,5 @@
 """A live query over HTTP."""
 
-from __future__ import annotations
-
 import paxos_ray
 
 

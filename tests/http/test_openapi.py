@@ -1,7 +1,5 @@
 """Schemathesis generates requests from the router's OpenAPI, and compares the responses with it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

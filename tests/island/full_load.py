@@ -1,8 +1,6 @@
 """`python -m tests.island.full_load MINUTES`: keeps a stored island as busy as one client can, with
 one kind of work after another. No citizen may count as slow, and the leader may not change."""
 
-from __future__ import annotations
-
 import itertools
 import time
 import warnings

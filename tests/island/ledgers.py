@@ -1,7 +1,5 @@
 """Durable actors whose rows soon move to the state files of a stored island."""
 
-from __future__ import annotations
-
 from random import Random
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """Keeps an island on Ray busy, and kills its processes meanwhile."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Takes the majority from an island on Ray."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -9,8 +9,6 @@ with their workflows, and the hosts are killed, too. After every third kill Ray 
 and after the others it is launched again. The class of the actors is deployed only once.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

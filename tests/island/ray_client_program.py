@@ -1,7 +1,5 @@
 """Uses an island over Ray Client: see `test_ray_client`. Arguments: address, name, directory."""
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib import import_module

@@ -1,8 +1,6 @@
 """`python -m tests.island.slow_reads SECONDS`: calls durable actors that lie only in the state
 files, while each row takes a millisecond longer to read. That must cause no election."""
 
-from __future__ import annotations
-
 import os
 import time
 import warnings

@@ -5,8 +5,6 @@ Meanwhile clients make the transfers of `paxos-ray chaos` with their workflows, 
 collections with idempotency keys. A citizen converts only once, so a long run uses several islands.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

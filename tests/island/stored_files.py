@@ -1,7 +1,5 @@
 """Watches the files and the archive of an island on Ray."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from paxos_ray import Island, StorageError

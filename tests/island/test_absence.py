@@ -1,7 +1,5 @@
 """A stored citizen returns after more was written than the others keep in memory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """An archived island can be brought back as it was at any moment, on any cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Restores and takeovers of an archive on Ray."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from datetime import UTC, datetime

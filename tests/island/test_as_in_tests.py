@@ -1,7 +1,5 @@
 """A real island does the same as one in the process of a test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

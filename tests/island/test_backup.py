@@ -1,7 +1,5 @@
 """An island is restored from a backup, under any name, stored or not."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

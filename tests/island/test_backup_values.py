@@ -1,7 +1,5 @@
 """The folder of a backup with its large values. The citizens' files are real, Ray is not used."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Invalid requests are rejected with a specific error, and change nothing."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

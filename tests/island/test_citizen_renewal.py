@@ -1,7 +1,5 @@
 """Races between one program's `renew` and another's `stop_renewal`, without Ray."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

@@ -1,8 +1,6 @@
 """A client's process is killed. When its session expires, what it held is released, its pending
 requests are cancelled, and waiting clients are notified."""
 
-from __future__ import annotations
-
 import os
 import signal
 import uuid

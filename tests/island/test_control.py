@@ -1,7 +1,5 @@
 """Setting a target size while others set one, too. The coordinator is a mock."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A real island keeps its events, whichever of its processes die."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

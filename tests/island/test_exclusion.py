@@ -1,8 +1,6 @@
 """Guarantees for clients in separate processes, while two leaders are killed: no more clients are
 inside than allowed, tokens increase, and each queue item is processed exactly once."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A voter returns after a long absence and cannot install its snapshot."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP

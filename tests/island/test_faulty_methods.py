@@ -1,7 +1,5 @@
 """On a real Ray: methods that call their island, never return, or need the time and an id."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

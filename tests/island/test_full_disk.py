@@ -1,8 +1,6 @@
 """A stored island keeps its majority while its disks are full, and resumes writes when there is
 space."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node that cannot hold a citizen, like a head without CPUs, does not need the directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Histories of real clients are linearizable, although leader and coordinator are killed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading
@@ -58,7 +56,7 @@ class Caller:
         call = self._recorder.begin(self._name, name, method, *arguments)
         try:
             result = ask().result(limit_s)
-        except (OutcomeUnknown, TimedOut):
+        except OutcomeUnknown, TimedOut:
             return
         call.returned(result)
         if type(result) is int:

@@ -1,7 +1,5 @@
 """An island that is restored with `hold=True` has no effects until it is released."""
 
-from __future__ import annotations
-
 import warnings
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Idempotency keys on Ray: with retried tasks, a killed leader and a backup."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

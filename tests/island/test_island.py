@@ -1,7 +1,5 @@
 """An island as its users see it, on a real Ray."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

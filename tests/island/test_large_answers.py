@@ -1,7 +1,5 @@
 """Large responses on a real Ray are complete or rejected. A watch reports that it missed events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

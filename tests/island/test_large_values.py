@@ -1,7 +1,5 @@
 """Large values in backups, on damaged or full disks, and when they are lost."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor

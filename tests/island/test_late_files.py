@@ -1,7 +1,5 @@
 """An island is launched before the nodes that have its files are back."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Programs that launch the same island, one after the other or at the same time."""
 
-from __future__ import annotations
-
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor

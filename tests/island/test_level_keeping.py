@@ -3,8 +3,6 @@
 `tests/released/test_rollback.py` interrupts real upgrades.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """An island whose processes open no connections of their own, or only in a range of ports."""
 
-from __future__ import annotations
-
 import os
 import signal
 from typing import Any

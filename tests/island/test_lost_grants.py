@@ -1,7 +1,5 @@
 """Holders on Ray that are paused, cut off from the island, or have their grant revoked."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -86,7 +84,7 @@ def test_a_holder_that_is_cut_off_is_told_and_can_still_release(
     assert "lock 'cut off' (token 1): its session was not renewed in time" in caplog.text
     try:
         lock.release(token, timeout_s=SOON_S)
-    except (NotHeld, OutcomeUnknown):  # a slow machine may resume the citizens too late
+    except NotHeld, OutcomeUnknown:  # a slow machine may resume the citizens too late
         until(lambda: "has lost lock 'cut off'" in caplog.text)
     assert lock.holder(timeout_s=SOON_S) is None
 

@@ -1,8 +1,6 @@
 """Histories of standard objects on a real Ray, whose leader is killed. They must pass the same
 checks as in the simulation."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

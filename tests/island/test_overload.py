@@ -1,7 +1,5 @@
 """A client that is faster than its island waits or gets an error, and loses no call."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

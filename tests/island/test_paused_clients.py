@@ -1,8 +1,6 @@
 """A client's process is suspended until its session has expired. Then it repeats its pending
 requests. What it held is lost, and it gets an error."""
 
-from __future__ import annotations
-
 import os
 import signal
 import uuid

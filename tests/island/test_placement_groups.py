@@ -1,7 +1,5 @@
 """No actor or task of an island joins the placement group of its caller."""
 
-from __future__ import annotations
-
 import pytest
 import ray
 from ray.util import get_current_placement_group, placement_group, remove_placement_group

@@ -1,7 +1,5 @@
 """Where an island may keep its files, and how the API and the commands read those places."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The actors of an island do not run at the low priority of Ray's other workers."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

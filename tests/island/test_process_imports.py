@@ -1,8 +1,6 @@
 """Imports take a third of the time in which a process of an island starts, so each kind of process
 has a budget of modules. Raise one only for modules that the process really runs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import NamedTuple

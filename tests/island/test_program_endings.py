@@ -1,7 +1,5 @@
 """Programs that have used an island exit with status 0, and release what they held."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The one-line summary of an island's progress towards its target."""
 
-from __future__ import annotations
-
 from paxos_ray.island.progress import GROUP_FROM, summary
 from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.settings import Settings, TargetSize

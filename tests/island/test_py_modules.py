@@ -1,8 +1,6 @@
 """The package in `py_modules`, where it is not installed. Linux is hidden from it, too, because a
 second Ray for that would take as long again."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A full island rejects growth, and keeps running."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Programs and their Ray tasks can catch what methods raise."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Rate limiters on Ray: a late response, dead and cancelled waiters, and a backup."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Islands are launched and used over a real Ray Client, as with `ray.init("ray://…")`."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

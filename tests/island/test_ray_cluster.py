@@ -1,7 +1,5 @@
 """Connecting to a Ray cluster that rejected this process: the error says why, and what to do."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

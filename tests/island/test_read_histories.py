@@ -1,7 +1,5 @@
 """Histories of sessions whose reads any citizen may serve, while leaders are killed."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Reads of each consistency on a real Ray: which citizens respond, and how recent the result is."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The records of an island on Ray can be replayed elsewhere, whatever happened to the island."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """An island that has lost its majority for good is recovered from the remaining citizens."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

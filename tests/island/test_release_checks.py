@@ -1,7 +1,5 @@
 """The check with which a renewal starts. `tests/released/test_window.py` has real old islands."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

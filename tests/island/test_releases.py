@@ -1,7 +1,5 @@
 """The status and the page show the feature level, and which release each process runs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock

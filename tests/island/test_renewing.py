@@ -1,7 +1,5 @@
 """Renewing islands, and learning the feature level after a coordinator's death."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import signal

@@ -1,7 +1,5 @@
 """A replay of the log never changes the outcome of a call, whatever was installed meanwhile."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A stored island restarts with all acknowledged writes, or says why it cannot."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The unit of an archive's retention period."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Islands and their handles belong to one launch, even if the name is used again later."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import signal
@@ -53,7 +51,7 @@ def ends(call: Callable[[Island], Any], island: Island) -> bool:
     """Whether the call reports that the island was shut down. Iterators simply end then."""
     try:
         call(island)
-    except (IslandShutDown, StopIteration):
+    except IslandShutDown, StopIteration:
         return True
     return False
 

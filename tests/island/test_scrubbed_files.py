@@ -1,7 +1,5 @@
 """After an erasure, all citizens scrub their files, even those that restart or join meanwhile."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An island with a secret accepts all calls with that secret, and none without it."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import os

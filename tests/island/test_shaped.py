@@ -1,7 +1,5 @@
 """`shaped` means that all voters respond now, even for the calls that wait for it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

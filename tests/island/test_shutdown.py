@@ -1,7 +1,5 @@
 """Which actors a shutdown kills if another island takes the name at any moment meanwhile."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future

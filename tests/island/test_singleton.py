@@ -1,7 +1,5 @@
 """`Island.singleton`: one actor of a class, which is replaced when it is lost."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

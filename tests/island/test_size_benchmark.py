@@ -1,7 +1,5 @@
 """How the benchmark of large objects evaluates its measurements."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """An island waits for a citizen that takes long to install the snapshot."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An island on Ray continues without a leader whose disk is slow, or hangs."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

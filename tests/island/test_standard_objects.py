@@ -1,7 +1,5 @@
 """Standard objects on a real Ray: all methods, several clients, a killed leader, and misuse."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

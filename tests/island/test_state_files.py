@@ -1,8 +1,6 @@
 """Stored islands whose tables are stored in state files, with restarts, joins, backups and
 damage."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing, nullcontext

@@ -1,7 +1,5 @@
 """Short runs of `state_file_kills` and `slow_reads`. Each starts a Ray with patched workers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

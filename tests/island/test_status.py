@@ -1,7 +1,5 @@
 """How long `status` and `settled` wait, and what they ask for. Time is simulated."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,8 +1,6 @@
 """A stored island resumes from its files: when its processes were killed, after a shutdown, and
 when files were lost."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Stored islands are listed, checked and deleted. The files are real, the nodes are not."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections.abc import Callable

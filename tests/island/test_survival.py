@@ -1,7 +1,5 @@
 """An island survives: processes are killed under load, and the island grows and shrinks."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -4,8 +4,6 @@ Ray's images include it. `.ci/run all` also runs the demo, which grows and shrin
 The other tests run on asyncio's own loop: see `tests/support/lean_ray.py`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

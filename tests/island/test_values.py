@@ -1,7 +1,5 @@
 """Numbers of any type, dates, decimals and UUIDs, through an island on Ray."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone

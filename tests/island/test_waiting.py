@@ -1,8 +1,6 @@
 """Calls that wait on a real Ray, for a lock, a turn or an item. Some time out or are cancelled, and
 leaders are killed meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

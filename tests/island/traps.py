@@ -4,8 +4,6 @@ A trap is a file. The first citizen that comes to its point renames it, which pr
 ends by `SIGKILL`. `patch_workers` builds the points into the package.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Simulates the machines and disks of a Kubernetes cluster around a real control plane."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Sequence
 from functools import partial

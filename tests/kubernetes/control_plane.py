@@ -4,8 +4,6 @@ There is no kubelet or KubeRay operator. Machines and disks are only API objects
 ever starts.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import socket

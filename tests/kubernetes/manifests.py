@@ -1,7 +1,5 @@
 """Reads the example manifests, and builds the pods that KubeRay would create from them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Kubernetes' real API server and scheduler admit and place the example manifests' pods."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """An application whose runs hold the rows of a database, with the models of three libraries."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

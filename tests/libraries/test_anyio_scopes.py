@@ -1,7 +1,5 @@
 """A cancelled scope of anyio cancels its tasks again and again, until they have left it."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

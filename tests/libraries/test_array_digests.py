@@ -1,7 +1,5 @@
 """Equal values of torch, pyarrow, polars and pandas have equal digests, and others have not."""
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import dataclass
 from datetime import date

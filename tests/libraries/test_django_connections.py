@@ -1,7 +1,5 @@
 """Django's connections in hosts, with a real PostgreSQL."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from textwrap import dedent

@@ -1,7 +1,5 @@
 """Open runs continue through an edit under Django's `runserver`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.embedding.owners import Programs

@@ -1,7 +1,5 @@
 """An application in one file, with a table of SQLModel, on an embedded island."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.embedding.owners import Programs

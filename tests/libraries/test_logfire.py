@@ -1,7 +1,5 @@
 """Logfire's provider wraps the SDK's provider, and has only OpenTelemetry's public interface."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

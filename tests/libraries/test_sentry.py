@@ -1,7 +1,5 @@
 """What Sentry's own integration with `logging` gets from a host."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 `template_application/first` is its folder `backend`, and `second` has the files that its next
 release adds or changes."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

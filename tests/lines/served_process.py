@@ -1,7 +1,5 @@
 """A server of lines on this machine, and calls of it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """The errors of calls by a line are understood across releases."""
 
-from __future__ import annotations
-
 from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.lines.errors import decode_error, encode_error
 

@@ -1,7 +1,5 @@
 """Frames are found wherever the received bytes are cut."""
 
-from __future__ import annotations
-
 from paxos_ray.lines.frames import ANSWER, CALL, FAILED, FrameReader, frame
 
 FRAMES = [

@@ -1,7 +1,5 @@
 """Calls by a line, and what strangers can do to a process that accepts lines."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

@@ -1,7 +1,5 @@
 """A process serves more callers than its first limit on open files allows."""
 
-from __future__ import annotations
-
 import resource
 
 from paxos_ray.lines.line import connect

@@ -1,8 +1,6 @@
 """Lines use the certificates of Ray, if Ray uses TLS. The test certificates are in `certificates`:
 two authorities, with a certificate of each for 127.0.0.1."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """A log that tests feed to replicas, without the protocol."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Versions of a program whose classes are deployed, each as the source of a module."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 from typing import Any

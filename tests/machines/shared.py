@@ -1,7 +1,5 @@
 """A module with classes that keep state in places that are not replicated."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter, OrderedDict, deque

@@ -1,7 +1,5 @@
 """Deploys users' classes on a replica, and calls them without the protocol."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

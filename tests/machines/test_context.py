@@ -1,7 +1,5 @@
 """Events that a call publishes are copied. If there are too many, one event says so instead."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from importlib import import_module

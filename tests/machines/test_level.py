@@ -1,7 +1,5 @@
 """Feature levels: a log entry raises the level. Until then everything is as in release 0.1.0."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import subprocess

@@ -1,7 +1,5 @@
 """Bodies of entries are decoded as they were encoded, and everything else is rejected."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 from typing import Any

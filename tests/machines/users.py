@@ -1,7 +1,5 @@
 """Classes as users write them, for the tests of replicated objects."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field
 from typing import Any

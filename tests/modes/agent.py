@@ -110,7 +110,7 @@ class Agent:
         while message is not Message.EXIT:
             try:
                 message = self._connection.recv()
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 message = Message.EXIT
             if message is Message.WATCH:
                 self._report_when_blocked()

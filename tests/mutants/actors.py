@@ -1,7 +1,5 @@
 """Bugs that violate the durable actor rules named in `paxos_ray/durable/host/host.py`."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.calling.host_calls import HostCalls

@@ -1,7 +1,5 @@
 """All mutants, grouped by protocol area."""
 
-from __future__ import annotations
-
 from tests.mutants import (
     actors,
     changes,

@@ -1,7 +1,5 @@
 """Bugs in government changes: which are allowed, for whom, and when they are reported."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.core import changes as changes_module

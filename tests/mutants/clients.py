@@ -1,7 +1,5 @@
 """Bugs in the client code that upholds the session guarantees."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.client.leader_calls import LeaderCalls

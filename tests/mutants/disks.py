@@ -1,7 +1,5 @@
 """Bugs in restarts and in what a citizen must persist before others rely on it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Bugs in elections: whom to ask, which entries to adopt, what to conclude and when to stop."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

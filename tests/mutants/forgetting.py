@@ -1,7 +1,5 @@
 """Bugs in log replication, log trimming and starting without a log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Bugs that violate the rules for limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.runs.journal_reads import JournalReads

@@ -1,7 +1,5 @@
 """Bugs that violate the rules for detached steps and checkpoints."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.runs.runs import Runs

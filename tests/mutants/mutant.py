@@ -4,8 +4,6 @@ A mutant is defined by the function that plants it, whose docstring describes th
 sentence. Each bug must omit or break a single protocol rule, and be as small as possible.
 """
 
-from __future__ import annotations
-
 import resource
 import signal
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Bugs in pulses and their relays, including when the coordinator dies."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.core.legislator import Legislator

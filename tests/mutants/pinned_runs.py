@@ -1,7 +1,5 @@
 """Bugs that violate the rules for pinned runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.runs.moving_runs import MovingRuns

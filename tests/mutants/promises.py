@@ -1,7 +1,5 @@
 """Bugs in how a citizen honors a promised ballot and which requests it rejects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Bugs that let a rate limiter grant more than its rate."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines.standard.rate_limiter import RateLimiter

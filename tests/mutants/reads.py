@@ -1,7 +1,5 @@
 """Bugs in reads, which require a confirmed leader whose application has applied the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.core.change_requests import Admission

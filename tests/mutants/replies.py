@@ -1,7 +1,5 @@
 """Bugs that violate the rules for requests, replies and starts that join an open run."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

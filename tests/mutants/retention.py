@@ -1,7 +1,5 @@
 """Bugs that violate the rules for retention and failure handlers."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.idle_watch import IdleWatch

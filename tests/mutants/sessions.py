@@ -1,7 +1,5 @@
 """Bugs in sessions, which make a retry safe no matter which citizen handles it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Bugs in the rules that let a run's start and its first activation share a commit."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.runs import early_activations

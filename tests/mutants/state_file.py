@@ -1,7 +1,5 @@
 """Bugs that violate the rules for tables stored in a state file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ For each mutant, the schedules 0, 1, 2, … run until one detects it. The result
 `found.json`, which the tests use, and to the table in `README.md`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Each rule is broken on purpose, and an ordinary test must detect the bug.
 """
 
-from __future__ import annotations
-
 import inspect
 import runpy
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every mutant is detected as the table says, and the table matches the measured results."""
 
-from __future__ import annotations
-
 import pytest
 import typer
 from typer.testing import CliRunner

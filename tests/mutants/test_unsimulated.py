@@ -1,7 +1,5 @@
 """Each bug that the simulator misses fails an assertion in the test that it names."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ This module is also a pytest plugin. To see how a test fails:
     python -m pytest -p tests.mutants.unsimulated --plant NAME TEST
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import pytest

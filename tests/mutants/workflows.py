@@ -1,7 +1,5 @@
 """Bugs that violate the workflow rules named in `paxos_ray/durable/workflows/__init__.py`."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.runs.run_mail import RunMail

@@ -1,7 +1,5 @@
 """Bugs in the leader's two-phase commit: who must accept an entry, and what is reported."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

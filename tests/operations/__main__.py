@@ -1,7 +1,5 @@
 """`python -m tests.operations --seeds 1..300 --jobs 3`: runs seeds of an operator's steps."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

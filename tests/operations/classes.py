@@ -1,7 +1,5 @@
 """The source code of the user's classes, and of the installed module that they need."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """One island with its files and its ledger, and the basic things that an operator does with it."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

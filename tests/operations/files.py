@@ -1,7 +1,5 @@
 """Finds and damages the files of islands, backups and archives."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What an island must contain after the writes that it has acknowledged."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

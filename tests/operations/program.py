@@ -1,7 +1,5 @@
 """The operator's program: all calls of paxos_ray are made in a process that can be killed."""
 
-from __future__ import annotations
-
 import functools
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Draws a sequence of steps from a seed, and runs it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The steps of an operator. Each begins and ends with a running island."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A few seeds of an operator's steps. `python -m tests.operations` runs more."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

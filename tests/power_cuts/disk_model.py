@@ -4,8 +4,6 @@ The bytes of a file are safe after a sync of that file. Its creation and its rem
 a sync of its folder.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from collections.abc import Callable, Iterator

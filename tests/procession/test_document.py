@@ -1,7 +1,5 @@
 """The examples in docs/procession.md run as they are shown."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the state machine does not cover: memory, long queues, waiting, bad input."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import gc

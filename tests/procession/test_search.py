@@ -1,7 +1,5 @@
 """The index finds the same values as a scan of the queue."""
 
-from __future__ import annotations
-
 import weakref
 
 import pytest

@@ -3,8 +3,6 @@
 Numbers have few bits, so that they wrap every few steps.
 """
 
-from __future__ import annotations
-
 import copy
 import pickle
 from collections.abc import Callable

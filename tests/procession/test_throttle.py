@@ -1,7 +1,5 @@
 """Heft and its limit: waiting producers are admitted in order, and no value is lost or doubled."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Changes a record so that its checksums do not show it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Invented requests and entries, for the tests of their encoding."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Records of short scenarios, for the tests of diagrams, incidents and the page."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from paxos_ray.simulation import Recording

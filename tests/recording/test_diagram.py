@@ -1,7 +1,5 @@
 """Diagrams of recorded runs: one time for all records, and which records are one run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

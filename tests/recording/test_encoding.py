@@ -1,7 +1,5 @@
 """Values are read from a record as they were written, in any process."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

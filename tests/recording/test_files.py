@@ -1,7 +1,5 @@
 """Records of killed writers can be read, and damaged ones are rejected."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

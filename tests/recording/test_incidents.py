@@ -1,7 +1,5 @@
 """The incidents of recorded runs are those that happened, and no others."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

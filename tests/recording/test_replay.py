@@ -1,7 +1,5 @@
 """A record replays in any process, and every difference is found and shown."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """An application whose worker runs in another process."""
 
-from __future__ import annotations
-
 import signal
 import textwrap
 from pathlib import Path

@@ -4,8 +4,6 @@ A scenario names them in its line `guards against:`. `owner` is the class or mod
 `name` contains the text `rule`; planting the bug replaces it by `instead`.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import pytest

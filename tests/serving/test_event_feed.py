@@ -1,7 +1,5 @@
 """Delivery of events: a waiting call returns for its events or a new government."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """After a restart, a citizen has the entries and events that it had at its checkpoint."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -1,8 +1,6 @@
 """Reads at the leader: short responses immediately, long ones in the background, with a size
 limit."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

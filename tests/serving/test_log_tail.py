@@ -1,7 +1,5 @@
 """The latest entries of the log, which a citizen keeps for readers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

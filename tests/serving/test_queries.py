@@ -1,7 +1,5 @@
 """Session and eventual reads at one citizen: the state that they see, and how long they wait."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A schedule can be repeated by commands, and a failure is reduced to few of them."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Writes archives with invented entries and states, and reads them back."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """A bucket at an S3 server, and a clock for the writers of archives."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The archive of an island can be restored as of any moment."""
 
-from __future__ import annotations
-
 import os
 import time
 from datetime import UTC, datetime, timedelta

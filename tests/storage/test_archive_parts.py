@@ -1,7 +1,5 @@
 """An archive at a URL: the log is written in parts, and no object is ever replaced."""
 
-from __future__ import annotations
-
 import uuid
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Which writer continues an archive, and which of its files and large values are deleted."""
 
-from __future__ import annotations
-
 import os
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Files of backups, and where they can be: on a disk, and at an S3 server."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

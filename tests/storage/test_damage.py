@@ -1,7 +1,5 @@
 """Whatever byte or column of a stored file changes, it is read as it was, or called damaged."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys
@@ -122,7 +120,7 @@ def test_each_column_of_each_row(path: Path) -> None:
             with closing(connect(path)) as database:
                 database.execute("PRAGMA synchronous = OFF")
                 database.execute(statement, (value,))
-        except (apsw.ConstraintError, apsw.MismatchError):
+        except apsw.ConstraintError, apsw.MismatchError:
             continue
         tried += 1
         assert is_noticed(path, intact, (statement, value)), (statement, value)

@@ -1,7 +1,5 @@
 """A sweep deletes what lost citizens have left in an island's directory, and nothing else."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The lock of an island's directory is not deleted under an island that uses it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

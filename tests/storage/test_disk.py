@@ -1,7 +1,5 @@
 """When a citizen writes a checkpoint, and how it handles a full or failing disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

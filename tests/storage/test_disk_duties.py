@@ -1,7 +1,5 @@
 """What waits for a citizen's disk, and what its thread does. The tests play that thread."""
 
-from __future__ import annotations
-
 import queue
 import shutil
 import threading

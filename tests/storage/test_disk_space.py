@@ -1,7 +1,5 @@
 """Probes find out why a directory cannot be written."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A citizen's file returns the data that was written to it, or says why it cannot be used."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An island's folder on a node: large values, events, unfinished restores, and errors."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

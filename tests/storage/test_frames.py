@@ -1,7 +1,5 @@
 """Framed containers, and the files of encrypted values."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
 from random import Random

@@ -1,7 +1,5 @@
 """Which files are enough to restart an island, and which do not belong to it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

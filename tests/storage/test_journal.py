@@ -1,7 +1,5 @@
 """Which messages wait for a citizen's disk."""
 
-from __future__ import annotations
-
 from paxos_ray.core import Legislator
 from paxos_ray.storage.journal import Journal
 from tests.core.harness import Island

@@ -1,7 +1,5 @@
 """The log that a citizen keeps for those that return after a long absence."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path

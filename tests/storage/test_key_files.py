@@ -1,7 +1,5 @@
 """Keys are read as people save them, and an unusable key is explained but never quoted."""
 
-from __future__ import annotations
-
 import codecs
 from pathlib import Path
 

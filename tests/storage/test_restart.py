@@ -1,7 +1,5 @@
 """What a citizen finds in its files after a restart: its log, its outcomes and its state file."""
 
-from __future__ import annotations
-
 import copy
 import errno
 import os

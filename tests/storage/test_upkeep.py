@@ -1,7 +1,5 @@
 """The upkeep of a state file: purges, scans, and the totals and the progress of its copies."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ To save CPU, each server is forked from a process that has already imported the 
 exits like any program, with its exit handlers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import importlib

@@ -4,8 +4,6 @@ Each yields the URL of an empty bucket, and gives this process access to objects
 off, and credentials are explicit so that no client looks for a metadata server.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The start and the exit of a program whose archive is on a real S3 server."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -9,8 +9,6 @@ A seed fixes the writes and the faults, but not their timing. To run more seeds:
 
 # ruff: noqa: T201 - pytest shows the printed history of a failed drill
 
-from __future__ import annotations
-
 import os
 import random
 import select

@@ -1,7 +1,5 @@
 """Reads backup and archive files without using the package's code, and generates age keys."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A queue that receives another item while it is being drained, to test for races."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

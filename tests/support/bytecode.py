@@ -1,7 +1,5 @@
 """Compiles the test files once, instead of once in each of pytest's processes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

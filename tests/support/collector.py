@@ -1,7 +1,5 @@
 """Run a finalizer in the middle of a call, as the garbage collector may."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

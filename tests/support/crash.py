@@ -1,7 +1,5 @@
 """Kills an island as if its cluster were lost."""
 
-from __future__ import annotations
-
 import contextlib
 
 import ray

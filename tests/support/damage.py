@@ -1,7 +1,5 @@
 """Corrupts files the way a failing disk does."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

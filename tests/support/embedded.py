@@ -5,8 +5,6 @@ A test is excluded if its source needs a feature that only test islands have, or
 failure can never be reported as a skip. The summary counts them by reason.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections import Counter

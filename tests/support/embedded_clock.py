@@ -1,7 +1,5 @@
 """Gives an embedded island's real citizen a frozen clock like a test island's."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Its handle, citizen, files and hosts are real, but its clock is frozen until `ad
 races a timer.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Packages that only slow tests need, and that the `test` extra therefore omits."""
 
-from __future__ import annotations
-
 import os
 from importlib.util import find_spec
 

@@ -4,8 +4,6 @@ The routers and citizens are the real ones. Calls take as long as a test says, a
 real time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import selectors

@@ -1,7 +1,5 @@
 """Writes the files of a stored island, without Ray."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -5,8 +5,6 @@ Importing Ray accounts for much of a short program's run time. Each program stil
 and interpreter finalization. Tests of imports or hash seeds need a fresh interpreter instead.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

@@ -1,7 +1,5 @@
 """Helpers for testing that objects are freed immediately or use little memory."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ exactly one part, so no test can be missed by both. A new test belongs to its di
 otherwise to `slow`, which the default gate includes.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs `paxos-ray gateway`, by default for the island "shop"."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

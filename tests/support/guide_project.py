@@ -1,7 +1,5 @@
 """Follows a web framework guide by writing its files and running its shell commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -8,8 +8,6 @@ everything it starts. To run any other command with the same home, use:
     python -m tests COMMAND…
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Modules that a test installs, changes and removes, for itself and for Ray's workers."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import uuid

@@ -4,8 +4,6 @@
 reporter. Each test has its own sequence of pauses, so it gets the same one when it runs alone.
 """
 
-from __future__ import annotations
-
 import os
 from importlib import import_module
 

@@ -6,8 +6,6 @@ lean node for a program that starts its own Ray, run:
     python tests/support/lean_node.py PROGRAM ARGUMENTS…
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import runpy

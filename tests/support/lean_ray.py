@@ -1,7 +1,5 @@
 """The Ray instance that tests start. Importing this module sets Ray's variables for all tests."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

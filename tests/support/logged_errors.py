@@ -7,8 +7,6 @@ that causes errors on purpose declares them with regular expressions:
     @pytest.mark.may_log("cannot write its file")
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -6,8 +6,6 @@ leases ended. Each such ending is added as a call by "nobody". It can start once
 before it have started, and it returns as soon as any call applied after it returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 

@@ -8,8 +8,6 @@
 4. The bank's total amount of money is constant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any

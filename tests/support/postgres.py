@@ -1,7 +1,5 @@
 """A local PostgreSQL server with its data in a temporary directory."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

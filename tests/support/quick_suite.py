@@ -8,8 +8,6 @@ In a run of the whole suite, unlisted tests count as `slow`. The gate runs those
 mark as its `extended` part.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 

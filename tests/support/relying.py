@@ -3,8 +3,6 @@
 The program calls the object once on startup and again for each line on stdin.
 """
 
-from __future__ import annotations
-
 import sys
 
 from paxos_ray.citizen.object_process.proxy import ProcessProxy

@@ -1,7 +1,5 @@
 """A local S3 server provided by moto."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

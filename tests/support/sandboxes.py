@@ -1,7 +1,5 @@
 """Restrictions that sandboxes impose. Each affects only the calling process and its descendants."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import platform

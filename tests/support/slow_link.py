@@ -1,7 +1,5 @@
 """A loopback proxy that limits the rate in each direction."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

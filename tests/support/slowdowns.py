@@ -1,7 +1,5 @@
 """Ways to slow down processes from outside. Disk slowdowns require `strace` and root."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Helpers that wait for a condition."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """Helpers for inspecting the OpenTelemetry spans that a test produced."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

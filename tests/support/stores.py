@@ -4,8 +4,6 @@ Clients connect through a relay, which simulates outages. Killing rclone instead
 object, which a real object store never does.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Suspends a process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -28,6 +26,6 @@ def suspend(pid: int) -> None:
 def _has_stopped(thread: Path) -> bool:
     try:
         state = (thread / "stat").read_text().rpartition(") ")[2][0]
-    except (FileNotFoundError, ProcessLookupError):  # the thread exited
+    except FileNotFoundError, ProcessLookupError:  # the thread exited
         return True
     return state in "TZ"

@@ -1,7 +1,5 @@
 """Hides Linux-only features from the package so that it takes its macOS code paths."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -5,8 +5,6 @@ blocking call or a `with` block). It records when the call was made and answered
 the session and numbers it was sent to the log with.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import wait
@@ -99,7 +97,7 @@ class Witness(Client):
                 return
             try:
                 results.append(response.result())
-            except (OutcomeUnknown, IslandShutDown):
+            except OutcomeUnknown, IslandShutDown:
                 return
             except Exception as error:  # noqa: BLE001 - whatever the object has raised
                 results.append(Refusal(type(error).__name__))

@@ -1,7 +1,5 @@
 """Programs that must behave the same on a real island and on one in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

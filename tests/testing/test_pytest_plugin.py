@@ -1,7 +1,5 @@
 """The package as a plug-in in the test runs of its users."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Ports on this machine that never answer."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

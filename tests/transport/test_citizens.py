@@ -1,7 +1,5 @@
 """Which way the calls of clients to a citizen take: a line of their own, or Ray."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """Which path a call to a host takes while the link to it is broken, and when the caller warns."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

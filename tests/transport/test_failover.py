@@ -1,7 +1,5 @@
 """Which relay a client calls, with a simulated clock."""
 
-from __future__ import annotations
-
 import threading
 import uuid
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Waiting for the processes of killed actors."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

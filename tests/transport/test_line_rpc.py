@@ -1,7 +1,5 @@
 """Calls of actors by lines are signed, and have the same results and errors as by Ray."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Finding the records of a run, and the output of a process, in Ray's files."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node is cut off if its system does not respond, whatever its processes do."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """A worker counts as exited only when it and all its descendants have, with real processes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

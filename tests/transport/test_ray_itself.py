@@ -5,8 +5,6 @@ The rest is tested where it is used: Ray's `Version mismatch` in `test_cluster.p
 node's zone in `test_cluster_yaml.py`, and the loop of asynchronous actors in `test_uvloop.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Which client a process uses for an island, by the names of actors that Ray knows."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """When a client opens and closes its line to the coordinator, or to the deputy."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

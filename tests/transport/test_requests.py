@@ -1,7 +1,5 @@
 """Requests between a `Peer` and an actor, without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """The public methods of an island's actors take only signed arguments."""
 
-from __future__ import annotations
-
 import inspect
 import re
 

@@ -1,7 +1,5 @@
 """A starter lives only while a deployment can need it."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

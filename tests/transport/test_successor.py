@@ -1,7 +1,5 @@
 """Which coordinator a client uses after its own has stopped permanently."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

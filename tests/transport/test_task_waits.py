@@ -1,7 +1,5 @@
 """Ray tasks that wait for an island lend their CPUs, within a limit, and can be cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import operator

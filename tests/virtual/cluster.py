@@ -8,8 +8,6 @@ Machine 0 is the head and has no CPUs. The model follows what the tests in `test
 * A caller learns an actor's address, restart and death from the head.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import random

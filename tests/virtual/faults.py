@@ -1,7 +1,5 @@
 """Injects faults into a virtual island, and checks that it keeps serving and repairs itself."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 

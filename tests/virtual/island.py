@@ -1,7 +1,5 @@
 """An island on a virtual cluster, with a client on every machine that keeps writing."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable

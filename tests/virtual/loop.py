@@ -1,7 +1,5 @@
 """Many processes on one event loop, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable

@@ -6,8 +6,6 @@ works immediately. If only one direction is blocked, a few messages still get th
 but they are never acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

@@ -3,8 +3,6 @@
 Nothing that makes a decision is replaced: relays, citizens and clients run unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,6 +1,7 @@
 """The table of island calls agrees with earlier releases and with the code that serves it."""
 
 import inspect
+from annotationlib import Format
 
 import pytest
 
@@ -77,6 +78,10 @@ def implementations(method):
     return renamed.get(method, own)
 
 
+def written(function):
+    return inspect.signature(function, annotation_format=Format.STRING)
+
+
 def types_of(parameters):
     return [each.annotation for each in parameters if each.kind is not each.VAR_POSITIONAL]
 
@@ -90,11 +95,11 @@ SERVED_BY_NAME = [
 
 @pytest.mark.parametrize("name", SERVED_BY_NAME)
 def test_a_method_that_is_found_by_name_has_the_declared_parameters(name):
-    declared = types_of(inspect.signature(METHODS[name].signature).parameters.values())
+    declared = types_of(written(METHODS[name].signature).parameters.values())
     functions = implementations(METHODS[name])
     assert functions
     for function in functions:
-        _, *parameters = inspect.signature(function).parameters.values()
+        _, *parameters = written(function).parameters.values()
         actual = types_of(parameters)
         assert len(actual) == len(declared), function
         assert all(one in (other, "Any") for one, other in zip(actual, declared, strict=True))

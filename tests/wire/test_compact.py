@@ -1,7 +1,5 @@
 """Messages in the compact form are read as they were written, and unusual ones have another."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

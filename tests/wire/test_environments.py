@@ -1,7 +1,5 @@
 """How the environments of jobs are combined and compared."""
 
-from __future__ import annotations
-
 import pytest
 from ray.runtime_env import RuntimeEnv
 

@@ -1,7 +1,5 @@
 """Copies of an island's events merge, and stay bounded without losing what matters."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -1,7 +1,5 @@
 """Label selectors. `test_ray_itself.py` compares them with Ray's."""
 
-from __future__ import annotations
-
 import numpy
 import pytest
 import typer

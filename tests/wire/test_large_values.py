@@ -1,7 +1,5 @@
 """Large values as bytes, and back."""
 
-from __future__ import annotations
-
 import pickle
 from array import array
 from typing import Any

@@ -1,7 +1,5 @@
 """The limits that docs/streams.md and docs/types.md state match the code."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import fields
 from pathlib import Path

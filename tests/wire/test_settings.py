@@ -1,7 +1,5 @@
 """Settings accept numbers of any type, and convert them to Python's own."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from enum import IntEnum

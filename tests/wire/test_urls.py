@@ -1,7 +1,5 @@
 """Credentials in URLs do not appear in errors, warnings, logs or reprs."""
 
-from __future__ import annotations
-
 import pickle
 import traceback
 from collections.abc import Callable

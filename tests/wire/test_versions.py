@@ -1,7 +1,5 @@
 """Neighbouring versions of the messages, also among the citizens of one island."""
 
-from __future__ import annotations
-
 import asyncio
 import copyreg
 import inspect

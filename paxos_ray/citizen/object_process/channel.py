@@ -1,7 +1,5 @@
 """Messaging between a citizen and an object's process, one request at a time."""
 
-from __future__ import annotations
-
 import array
 import os
 import pickle

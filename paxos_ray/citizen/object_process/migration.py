@@ -1,7 +1,5 @@
 """Moves an object that has grown large from the citizen's process to a separate one."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import OrderedDict, defaultdict, deque

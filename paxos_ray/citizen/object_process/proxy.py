@@ -4,8 +4,6 @@ Loading, pickling, digesting and rolling back a large object are slow, and its m
 In a separate process, they block only the citizen thread that is waiting for the result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

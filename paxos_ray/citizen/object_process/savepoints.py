@@ -9,16 +9,12 @@ size.
 Only one process serves calls at a time. If it dies unexpectedly, its savepoint exits too.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import pickle
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.call_records import CallOutcome, CallRecord
@@ -154,6 +150,6 @@ def _sleep(read_end: int) -> Rollback:
     with open(read_end, "rb") as file:
         try:
             rollback: Any = pickle.load(file)
-        except (EOFError, pickle.UnpicklingError):
+        except EOFError, pickle.UnpicklingError:
             os._exit(0)
     return Rollback(*rollback)

@@ -6,8 +6,6 @@ this process instead of forking.) The first process only supervises the others. 
 the citizen exits, and exits itself when no process is left to serve calls.
 """
 
-from __future__ import annotations
-
 import fcntl
 import mmap
 import os
@@ -95,7 +93,7 @@ class _Server:
                     worker = self._answer(worker)
                 else:
                     worker.resume(rollback)
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             pass
 
     def _load(self) -> WorkerObject | None:

@@ -1,7 +1,5 @@
 """A large instance of a user-defined class, running in its own process."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ Release 0.15 kept no record of its erasures, so the only evidence is the stored 
 the IDs of erased runs.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from paxos_ray.core.log import NOTHING

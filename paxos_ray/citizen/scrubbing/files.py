@@ -5,18 +5,13 @@ the stream history up to a position, the *cut*, deletes everything older, and tr
 write-ahead logs. Deletions use small transactions, so that writes continue in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from paxos_ray.citizen.archiver import Archiver
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Position
-
-_T = TypeVar("_T")
 
 COPY_IDLE_S = 60.0
 """A scrub waits for an outgoing copy of the state file until the copy has been idle this long.
@@ -123,13 +118,13 @@ class FileScrub:
             self.check_current()
             return self._replica.is_in_file
 
-    def _in_file_thread(self, work: Callable[[], _T]) -> _T:
+    def _in_file_thread[T](self, work: Callable[[], T]) -> T:
         """Run `work` on the state file's thread, between checkpoints.
 
         An incoming copy also waits for that thread before touching the state file.
         """
 
-        def checked() -> _T:
+        def checked() -> T:
             with self._state.lock:
                 self.check_current()
             return work()

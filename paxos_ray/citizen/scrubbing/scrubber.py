@@ -5,8 +5,6 @@ that was scrubbed. A citizen that restarts, returns or joins can therefore tell 
 to do. Erasures that arrive during a scrub never delay it; they are batched into the next one.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

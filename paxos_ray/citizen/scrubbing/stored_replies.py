@@ -4,8 +4,6 @@ A reply stays in the state until its caller confirms it, and it records only its
 scrub is therefore complete only if it starts after all of that slot's earlier replies are gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

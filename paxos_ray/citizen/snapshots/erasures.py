@@ -4,8 +4,6 @@ Otherwise the backup would copy those rows, followed by their removal. The reade
 because a citizen serves Ray calls one at a time.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

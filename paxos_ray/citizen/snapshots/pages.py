@@ -1,7 +1,5 @@
 """Fetches the pages of a donor's state file. `rows` then fetches what has changed since."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final

@@ -5,8 +5,6 @@ reader receives a `StreamAddress` instead of the pieces and fetches them directl
 over a line if possible (see `transport.part_calls`).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,14 +1,12 @@
 """Looks up durable actor groups with a timeout and parses actor keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from enum import StrEnum
 from functools import partial
 from threading import TIMEOUT_MAX, Thread
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 from uuid import UUID
 
 import typer
@@ -22,7 +20,6 @@ from paxos_ray.cli.output.render import say
 if TYPE_CHECKING:
     from paxos_ray import Actors
 
-T = TypeVar("T")
 ActorKey = str | int | UUID
 
 
@@ -64,7 +61,7 @@ def key_json(key: ActorKey) -> dict[str, Any]:
     return {"key": str(key) if isinstance(key, UUID) else key, "key_type": type_of(key)}
 
 
-def within(timeout: float, function: Callable[[], T]) -> T:
+def within[T](timeout: float, function: Callable[[], T]) -> T:
     """Enforce a timeout on a function that does not take one. Raises `CommandError`."""
     future: Future[T] = Future()
 
@@ -85,7 +82,7 @@ def find_actors(name: str, group: str, timeout: float, key: ActorKey | None = No
     island = secret.attach(name)
     try:
         actors = within(timeout, partial(island.actors, group))
-    except (paxos_ray.UnknownObject, paxos_ray.WrongKind):
+    except paxos_ray.UnknownObject, paxos_ray.WrongKind:
         kinds = island.objects(timeout)
         groups = ", ".join(repr(each) for each in sorted(kinds) if kinds[each] == "actors")
         message = f"island {name!r} has no durable actors named {group!r}"

@@ -1,7 +1,5 @@
 """Formats actor state, messages and running turns as text and JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any
 

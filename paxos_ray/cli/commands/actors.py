@@ -1,7 +1,5 @@
 """`paxos-ray actors`: lists, calls, inspects and scales durable actors."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`paxos-ray backup`, `archive`, `verify`, `restore` and `release`: island state in files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 from typing import Annotated, Any

@@ -5,8 +5,6 @@ command's summary so that `paxos-ray --help` does not have to import them either
 each summary matches the first paragraph of the function's docstring.
 """
 
-from __future__ import annotations
-
 from paxos_ray.cli.commands.registration import Command, Entries, Group
 from paxos_ray.cli.exit_codes import exit_codes
 from paxos_ray.cli.options import TakesNumbers

@@ -1,7 +1,5 @@
 """`paxos-ray chaos`: injects faults into a running island and checks the results."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The class argument and related options shared by `deploy` and `runs check`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

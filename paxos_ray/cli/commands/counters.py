@@ -1,7 +1,5 @@
 """`paxos-ray counter increment` and `paxos-ray counter value`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import typer

@@ -1,7 +1,5 @@
 """`paxos-ray map`, `queue`, `call` and `objects`: access to an island's data."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer

@@ -1,7 +1,5 @@
 """`paxos-ray deploy`: checks a group's open runs and deploys its class from source."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

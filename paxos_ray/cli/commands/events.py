@@ -1,7 +1,5 @@
 """`paxos-ray events`: prints an island's event history."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

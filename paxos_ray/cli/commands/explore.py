@@ -1,7 +1,5 @@
 """`paxos-ray explore`: searches all states of a small simulated island, within bounds."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`paxos-ray gateway`: serves an island to clients outside its cluster."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """`paxos-ray http`: serves a durable actor class over HTTP."""
 
-from __future__ import annotations
-
 import os
 import socket
 import warnings

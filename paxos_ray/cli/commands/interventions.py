@@ -3,8 +3,6 @@
 These functions print nothing. Callers limit how long they block with `within`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 

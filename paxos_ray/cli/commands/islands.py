@@ -1,7 +1,5 @@
 """The commands that launch, scale, upgrade, show and shut down an island."""
 
-from __future__ import annotations
-
 import signal
 import time
 import warnings

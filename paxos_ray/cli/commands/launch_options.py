@@ -1,7 +1,5 @@
 """Options for a new island, shared by `launch` and `restore`."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

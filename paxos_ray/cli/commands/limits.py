@@ -1,7 +1,5 @@
 """`paxos-ray actors limit`: changes, stops and resumes a limit."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any

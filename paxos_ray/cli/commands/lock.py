@@ -1,7 +1,5 @@
 """`paxos-ray lock`: runs a command only for as long as a lock is held."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -168,7 +166,7 @@ class LockedRun:
             try:
                 while isinstance(message := self._receive(), Descendants):
                     descendants = message
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 if descendants is not None:
                     descendants.kill()
                 reason = f"the supervisor of {command[0]} died, so the command was killed"
@@ -220,7 +218,7 @@ class LockedRun:
             began = time.monotonic()
             try:
                 self._lock.renew(token, timeout_s=self._session_s)
-            except (paxos_ray.NotHeld, paxos_ray.WrongKind):
+            except paxos_ray.NotHeld, paxos_ray.WrongKind:
                 self._lose(_REVOKED)
                 return
             except paxos_ray.IslandShutDown as error:
@@ -241,7 +239,7 @@ class LockedRun:
     def _release(self, token: int) -> None:
         try:
             self._lock.release(token, timeout_s=_RELEASE_TIMEOUT_S)
-        except (paxos_ray.NotHeld, paxos_ray.WrongKind, paxos_ray.OutcomeUnknown):
+        except paxos_ray.NotHeld, paxos_ray.WrongKind, paxos_ray.OutcomeUnknown:
             self._loss = self._loss or _REVOKED
         except paxos_ray.IslandError:
             pass  # the lock is released when the session ends

@@ -7,8 +7,6 @@ It runs as a separate process in its own process group so that it keeps working 
 is killed or suspended. All times come from `time.monotonic`, which all processes share.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal
@@ -191,7 +189,7 @@ class Supervisor:
                     self._lease = message.deadline
                 else:
                     self._stop_by(message.deadline)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self._orphaned = True
             self._stop_now()
         if time.monotonic() >= self._lease.terminate_at:

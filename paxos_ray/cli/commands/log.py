@@ -1,7 +1,5 @@
 """`paxos-ray log`: prints an island's log entries as they are committed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated, Any

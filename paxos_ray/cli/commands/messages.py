@@ -1,7 +1,5 @@
 """`paxos-ray messages`: manages dead messages to durable actors and objects."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 

@@ -1,7 +1,5 @@
 """The `quota` command and the `--quota` option."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 from typing import Annotated

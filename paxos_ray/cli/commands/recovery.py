@@ -1,7 +1,5 @@
 """`paxos-ray recover`: relaunches an island from its surviving citizens."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer

@@ -6,17 +6,14 @@ loads only the one that the user typed. All commands share the same help format,
 error handling.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pkgutil import resolve_name
-from typing import Any
+from typing import Any, override
 
 import typer
 from typer.core import TyperCommand, TyperGroup
-from typing_extensions import override
 
 from paxos_ray.cli import option_groups
 from paxos_ray.cli.exit_codes import exit_codes

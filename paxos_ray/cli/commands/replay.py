@@ -1,7 +1,5 @@
 """`paxos-ray replay`: replays recorded citizen runs and compares their outputs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import dataclass

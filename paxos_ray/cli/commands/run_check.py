@@ -1,7 +1,5 @@
 """`paxos-ray runs check`: tests a new class against a group's open runs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any

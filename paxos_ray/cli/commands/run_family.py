@@ -1,7 +1,5 @@
 """Formats a run's parent and children as text and JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from sys import maxsize
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Run filter options and bulk operations on the matching runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from functools import partial

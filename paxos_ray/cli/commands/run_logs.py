@@ -1,7 +1,5 @@
 """`paxos-ray runs logs`: reads a run's printed and logged output from Ray's files."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from functools import partial

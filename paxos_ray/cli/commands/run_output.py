@@ -1,7 +1,5 @@
 """Formats workflow runs as text and JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from operator import itemgetter

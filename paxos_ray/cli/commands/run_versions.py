@@ -1,7 +1,5 @@
 """`paxos-ray runs move` and `runs pin`: control which code version runs use."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

@@ -1,7 +1,5 @@
 """`paxos-ray runs`: lists, starts, inspects and controls workflow runs."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

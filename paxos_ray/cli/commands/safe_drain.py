@@ -3,8 +3,6 @@
 Health does not answer that question. A healthy island can have two of three voters on one node,
 and a degraded one may only have an alarm about its actors."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Summarizes a run's steps by name, for `runs show` and the live page."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`paxos-ray storage ls`, `check` and `erase`: manage stored islands' files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Annotated, Any

@@ -3,8 +3,6 @@
 Failing schedules are reported and shrunk.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Generator
 from contextlib import closing
@@ -190,7 +188,7 @@ class _SwarmRun:
         self._workload = workload
         self._shrunk: dict[int, dict[str, Any]] = {}  # shrinking results by seed
 
-    def run(self, summaries: Generator[Summary, None, None], most: int, bar: bool) -> None:
+    def run(self, summaries: Generator[Summary], most: int, bar: bool) -> None:
         """Run the schedules until `most` have failed, with a progress bar if `bar` is set."""
         tally, seeds, progress_log = self.tally, self.seeds, ProgressLog()
         rest = (TimeRemainingColumn(), TextColumn("{task.fields[failed]}", style="red"))

@@ -1,7 +1,5 @@
 """`paxos-ray top`: a live view of an island."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """`paxos-ray ui`: a web page that shows islands live, or a recorded run step by step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated

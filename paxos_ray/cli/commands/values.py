@@ -1,7 +1,5 @@
 """Parses method arguments and formats results, consistently across all commands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`paxos-ray demo`: counts words on an island and checks that every count is exact."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress

@@ -1,7 +1,5 @@
 """The text for the demo, split into chunks."""
 
-from __future__ import annotations
-
 import re
 import sysconfig
 from collections.abc import Iterable, Iterator

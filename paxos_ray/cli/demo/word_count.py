@@ -1,7 +1,5 @@
 """The `paxos-ray demo` workload: counts words while killing the leader and scaling."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Hints about which command to run next and whether work continues without the command."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -41,7 +39,7 @@ def if_unfinished(advise: Callable[[], str]) -> Iterator[None]:
     try:
         with on_timeout(advise):
             yield
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         say(f"paxos-ray: interrupted. {advise()}", style="yellow")
         raise
 

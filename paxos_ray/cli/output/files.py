@@ -1,7 +1,5 @@
 """Writes command results to a file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from paxos_ray.cli.exit_codes import CommandError, Exit

@@ -4,8 +4,6 @@ Keys, names, values and errors may contain line breaks and terminal escape seque
 in this module escape them, so commands must print only through this module.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Prints an island's status as JSON or tables."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict

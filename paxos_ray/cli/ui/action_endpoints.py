@@ -1,7 +1,5 @@
 """The endpoints that prepare, perform and record the live page's actions."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import uuid

@@ -4,16 +4,12 @@ An action's fields are its target and its dialog's inputs. Inputs are strings, a
 an unchecked box is empty.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, override
 
 from paxos_ray.cli.commands import interventions
 from paxos_ray.cli.commands.actor_lookup import KeyType, type_of

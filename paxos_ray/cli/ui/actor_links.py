@@ -1,7 +1,5 @@
 """Links to durable actors and their runs, and URL encoding for actor keys."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from paxos_ray.cli.ui.sheets import Cell, link

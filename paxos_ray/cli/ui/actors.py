@@ -1,7 +1,5 @@
 """Sheets for durable actors and for messages to objects."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The overview card that shows how current an embedded island's archive is."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import TYPE_CHECKING
 

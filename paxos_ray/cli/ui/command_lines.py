@@ -1,7 +1,5 @@
 """Builds `paxos-ray` commands that can be pasted into a shell in any directory."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Sequence

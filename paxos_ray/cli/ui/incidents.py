@@ -3,8 +3,6 @@
 The summary covers what failed, what happened next, and whether anything was lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, NamedTuple

@@ -3,8 +3,6 @@
 Names and keys in parameters are encoded with `texts.to_parameter`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Caches an island's last known state, so the page stays fast and useful in an outage."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An island's object list, and the sheets for every kind except durable actors."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence

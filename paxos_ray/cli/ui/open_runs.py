@@ -1,7 +1,5 @@
 """The overview card that lists failed, paused and running runs across all groups."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Data for the node diagram: nodes, replicas and hosts, including recently lost ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

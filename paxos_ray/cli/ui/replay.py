@@ -1,7 +1,5 @@
 """JSON endpoints for the page that shows recorded runs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """The tables that link a run's sheet to its parent and children."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from paxos_ray.cli.ui import texts

@@ -1,7 +1,5 @@
 """The form fields for searching a group's runs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import UTC

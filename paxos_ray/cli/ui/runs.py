@@ -1,7 +1,5 @@
 """A group's run table and the sheet for a single run."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ Files under `static/` do not require the token: they are the same in every copy 
 a browser cannot add a token to a script's imports.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import re

@@ -3,8 +3,6 @@
 A single script renders the sheets for all object kinds.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 

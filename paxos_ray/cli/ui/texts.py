@@ -4,8 +4,6 @@ Values are never sent to scripts as JSON, which would round large integers and c
 bytes or NaN.
 """
 
-from __future__ import annotations
-
 import re
 from ast import literal_eval
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -137,7 +135,7 @@ def _pieces(value: Any, length: int, depth: int) -> Iterator[str]:
     else:
         try:
             yield repr(value)
-        except (ValueError, RecursionError):  # e.g. a deque containing a huge integer
+        except ValueError, RecursionError:  # e.g. a deque containing a huge integer
             yield f"{kind.__name__}(…)"
 
 

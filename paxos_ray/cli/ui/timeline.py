@@ -4,8 +4,6 @@ A run can have thousands of steps and wait for weeks between them. Rows are ther
 each page has its own scale, which compresses periods when no step is running.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timedelta

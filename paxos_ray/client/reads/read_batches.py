@@ -1,7 +1,5 @@
 """Queues and batches for the reads that a client sends directly to citizens."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field

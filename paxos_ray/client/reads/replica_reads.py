@@ -12,8 +12,6 @@ The client fetches the list of citizens from the coordinator once, and again onl
 available. Otherwise, responses carry the new list whenever the government changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Chooses which citizen serves the next read."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 

@@ -5,12 +5,10 @@ another if that citizen stops responding or has trimmed the next items. The user
 coroutine drains the buffer.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from paxos_ray import real_time
 from paxos_ray.client.live_iterator import Notifier
@@ -34,10 +32,7 @@ class Positioned(Protocol):
         """The position of the item's log entry."""
 
 
-T = TypeVar("T", bound=Positioned)
-
-
-class Cursor(Generic[T]):
+class Cursor[T: Positioned]:
     """A position in the log, with a buffer of about `limit` bytes.
 
     The cursor starts after `position`, or at the end of the log if that is None.

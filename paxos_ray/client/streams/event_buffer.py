@@ -1,7 +1,5 @@
 """A watch's cursor and the events that it buffers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any

@@ -3,8 +3,6 @@
 This way, thousands of clients waiting for a lock cost a citizen no more than one does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

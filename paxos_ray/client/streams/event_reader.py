@@ -12,13 +12,11 @@ trimmed the events, which a burst of work can cause. It therefore retries its fi
 with exponential backoff.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from paxos_ray import real_time
 from paxos_ray.client.citizen_directory import CitizenDirectory, result_of
@@ -88,9 +86,6 @@ class WatchPoll:
         return all(
             buffer in self.buffers and (self.short or not buffer.behind) for buffer in buffers
         )
-
-
-R = TypeVar("R")
 
 
 class EventReader:
@@ -284,7 +279,7 @@ class EventReader:
         if holders and id not in holders:
             self._avoid(id)
 
-    async def _ask_coordinator(self, call: Call[R]) -> R | None:
+    async def _ask_coordinator[R](self, call: Call[R]) -> R | None:
         """Call the coordinator, or else an acting deputy. Returns None if neither responds.
 
         Raises `NotAdmitted`, or `IslandShutDown` if the coordinator has exited without a successor.

@@ -6,8 +6,6 @@ as soon as there are any. While the coordinator is lost, its deputy does that. I
 available, the reader polls the citizens instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from concurrent.futures import Future
@@ -137,7 +135,7 @@ class LogReader:
         try:
             sealed = await self._citizens.result_of(id, call, limit_s=LONG_POLL_S)
             extract = from_fields(LogExtract, unseal(sealed))
-        except (CallFailed, TimeoutError, ValueError, RayNotInitialised):
+        except CallFailed, TimeoutError, ValueError, RayNotInitialised:
             self._link.check()
             self._drop(id)
             return ()

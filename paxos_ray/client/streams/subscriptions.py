@@ -5,8 +5,6 @@ Neither is necessary when the only citizen is in the same process. A subscriptio
 position and no backpressure, so it suits only consumers that read the state after subscribing and
 never fall behind: hosts, and waits for runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Records run failures as events: the first immediately, and later ones in aggregate."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass

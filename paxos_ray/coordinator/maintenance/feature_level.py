@@ -5,8 +5,6 @@ citizen on the older release has left, or for as long as the citizens keep it. S
 `paxos_ray.machines.level` and `paxos_ray.citizen.kept_level`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

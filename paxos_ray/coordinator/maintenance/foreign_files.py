@@ -4,8 +4,6 @@ Such files appear when an island is created or restored while its predecessor's 
 They may hold the data that users expect, and they make the next launch fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Records events when durable actor groups are deployed, scaled or deleted."""
 
-from __future__ import annotations
-
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
 from paxos_ray.durable.status import ActorsStatus, status_of
 from paxos_ray.machines.actors.schema.answers import Summary

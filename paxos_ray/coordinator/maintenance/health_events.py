@@ -1,7 +1,5 @@
 """Records events for the alarms, health changes and failed runs in an island's reports."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

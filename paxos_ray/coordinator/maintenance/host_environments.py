@@ -1,7 +1,5 @@
 """Creates hosts in the environment of the job that deployed them. See `transport.starter`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import pickle

@@ -1,10 +1,7 @@
 """Records events when durable actor hosts start or are lost."""
 
-from __future__ import annotations
-
 from collections import defaultdict
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.coordinator.maintenance.group_events import GroupEvents
 from paxos_ray.coordinator.membership.nodes import Nodes

@@ -1,7 +1,5 @@
 """Stops the hosts that their stores no longer list, and then frees their permits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Moves durable actor hosts off nodes that are draining or worse than others."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Converts a group's `ray_options` into host requirements and Ray scheduling options."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Decides whether a host that has stopped responding is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Finds the old host that must stop to free resources for a new one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -6,8 +6,6 @@ concurrent coordinators do no harm. Giving up on a host that only appeared dead 
 deputy runs a supervisor of its own while the coordinator is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -15,7 +13,7 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ray.exceptions import ActorUnavailableError, GetTimeoutError, RayError, RpcError
 
@@ -59,8 +57,6 @@ from paxos_ray.wire.codec import seal, unseal
 from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.settings import HOST, namespace
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -353,7 +349,7 @@ class HostSupervisor:
                 if how == SILENT and await self._must_stay(name, id, address):
                     how = ""
             self._events.on_lost(name, id, how, was_watched=how != _BEFORE_RECOVERY)
-        except (RpcError, GetTimeoutError):  # Ray's control service is down, not the host
+        except RpcError, GetTimeoutError:  # Ray's control service is down, not the host
             raise
         except RayError as error:
             if has_joined:
@@ -471,6 +467,6 @@ class HostSupervisor:
     async def _read_deployment(self, name: str) -> dict[str, Any]:
         return await self._ask(query_of(name, Store.deployment, FIELDS))
 
-    async def _ask(self, call: StoreCall[T]) -> T:
+    async def _ask[T](self, call: StoreCall[T]) -> T:
         client = registry.connect(self._router.island, self._router.credentials)
         return await call_store_async(client, call)

@@ -6,8 +6,6 @@ delete values that are no longer referenced. A corrupt copy counts as missing, s
 the same way.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Deletes the files that a stored island's lost citizens left behind on the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

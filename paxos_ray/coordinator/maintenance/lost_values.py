@@ -1,7 +1,5 @@
 """Reports large values that no citizen has a copy of."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 

@@ -5,8 +5,6 @@ restarts, the counters that it keeps itself reset to 0. Counters kept by citizen
 state continue.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter, defaultdict

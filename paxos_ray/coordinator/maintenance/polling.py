@@ -1,7 +1,5 @@
 """The coordinator's single periodic survey of the citizens, for samples, metrics and alarms."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -5,8 +5,6 @@ inside batches. The citizens count calls but are polled only every few seconds. 
 two surveys are therefore spread over the seconds in proportion to each second's batch count.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from statistics import median_low

@@ -1,7 +1,5 @@
 """Tells the stores which detached steps are waiting for resources, which only Ray knows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence

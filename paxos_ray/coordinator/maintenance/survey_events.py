@@ -4,15 +4,13 @@ The events cover alarms, health changes, restarted citizens, lost nodes and fail
 the start of the coordinator itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
+from typing import override
 
 import ray
-from typing_extensions import override
 
 from paxos_ray.coordinator.maintenance.health_events import HealthEvents
 from paxos_ray.coordinator.maintenance.unattended_pauses import record_unattended_pause

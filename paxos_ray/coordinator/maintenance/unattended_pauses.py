@@ -4,8 +4,6 @@ Each citizen remembers its latest long period without a turn. A commit needs a m
 voters, so nothing was committed while the periods of a majority overlapped.
 """
 
-from __future__ import annotations
-
 import time
 
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder

@@ -1,7 +1,5 @@
 """Implements `Autoscale`: measures read throughput and sets the island's target size."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -7,8 +7,6 @@ A disk that is found full or unwritable is *alarmed*. Its citizens may be unable
 probe it until it recovers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable
@@ -284,7 +282,7 @@ class Disks:
         last = self.alarmed.get(node, DiskState(0, 0) if was_alarmed else None)
         try:
             state = await read_disk(node, self._directory, last)
-        except (RayError, OSError, RuntimeError):  # the last known state still applies
+        except RayError, OSError, RuntimeError:  # the last known state still applies
             return None
         needs_margin = was_alarmed or node in self.alarmed
         is_tight = needs_margin and state.usable_bytes < self._margin_bytes(node, state)

@@ -8,8 +8,6 @@ coordinator uses a lower bound and the deputy an upper bound, so a lack of CPU o
 hide the problem, but cannot raise a false alarm.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from math import inf
@@ -82,7 +80,7 @@ class CoordinatorDistance:
         try:
             async with asyncio.timeout(DEPUTY_TIMEOUT_S):
                 by_id = await deputy.peer.request(MeasureRoundTrips())
-        except (RayError, NotAdmitted, UpgradeNeeded, TimeoutError):
+        except RayError, NotAdmitted, UpgradeNeeded, TimeoutError:
             return _NO_DELAY
         usual = [by_id.get(voter.id, inf) for voter in voters]
         # A majority on the deputy's own node says nothing about the network.

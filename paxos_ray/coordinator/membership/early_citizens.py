@@ -14,8 +14,6 @@ are derived from the coordinator's actor ID. No other coordinator, such as the o
 island's next launch, can then mistake them for its own early citizens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 

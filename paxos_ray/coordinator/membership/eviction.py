@@ -5,8 +5,6 @@ placeholder actor therefore queues on that node for the coordinator's share of t
 and holds it briefly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """Decides when and on which nodes an island's missing citizens start. `Joining` starts them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping

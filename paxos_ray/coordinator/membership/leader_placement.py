@@ -7,8 +7,6 @@ The leader follows the coordinator rather than the reverse, because a new leader
 milliseconds, whereas a new coordinator would have to be started.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from paxos_ray.coordinator.membership.membership import Membership

@@ -5,8 +5,6 @@ dead. Citizen IDs are never reused. An actor is stopped only after its citizen's
 committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Tracks the cluster's nodes and translates `placement` decisions into Ray options."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

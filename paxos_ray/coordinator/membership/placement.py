@@ -13,8 +13,6 @@ releasing its node, and dies when a spot node is reclaimed. This leads to the fo
 A head node that outranks all workers does not attract citizens that are spread across the workers.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial

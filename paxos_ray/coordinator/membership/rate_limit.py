@@ -1,7 +1,5 @@
 """Limits how fast lost citizens are replaced, and how often the leader or the deputy moves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -5,8 +5,6 @@ island has shut down. It therefore asks Ray to restart it on the best node that 
 (see `nodes.relay_options`). It also moves off a slow node (see `eviction`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Tracks the citizens that a renewal has yet to replace. `Membership` replaces them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from paxos_ray.coordinator.membership.joining import Rejection

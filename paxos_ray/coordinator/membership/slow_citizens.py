@@ -1,7 +1,5 @@
 """Keeps slow citizens from delaying the island, using the decisions in `slowness`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ other citizens apply it afterward. Only delays that are independent of a citizen
 compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum
 from typing import NamedTuple

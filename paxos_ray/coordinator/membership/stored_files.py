@@ -1,7 +1,5 @@
 """Finds a stored island's files on all nodes and starts citizens where their files are."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any
@@ -121,7 +119,7 @@ def _gather(tasks: Mapping[Node, Any], files_in: Callable[[Any], object] | None)
                 raise
             cause = error.cause
             raise StorageError(cause.path, f"{cause.why} on the node at {node.address}") from None
-        except (GetTimeoutError, OutOfMemoryError, WorkerCrashedError):
+        except GetTimeoutError, OutOfMemoryError, WorkerCrashedError:
             silent.append(node)
         except RayError:  # the node has just been lost
             continue

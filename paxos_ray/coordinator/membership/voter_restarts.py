@@ -1,7 +1,5 @@
 """Restarts a stored island's dead voters from their files, where Ray could not."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

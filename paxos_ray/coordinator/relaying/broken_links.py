@@ -6,8 +6,6 @@ cannot reach the whole majority leaves the leader's pulses to the other one. It 
 clients' calls to the leader, so a leader that both can reach serves all clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -1,10 +1,8 @@
 """Calls to an island's citizens, each with a timeout."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.coordinator.relaying.discovery import Discovery
 from paxos_ray.coordinator.relaying.members import (
@@ -18,8 +16,6 @@ from paxos_ray.coordinator.relaying.members import (
 from paxos_ray.core.patience import Patience
 from paxos_ray.retry import spawn
 from paxos_ray.transport.peer import forward_outcome
-
-T = TypeVar("T")
 
 HUNG_TIMEOUT_S = 0.1
 """The timeout for a request to a hung citizen, in seconds."""
@@ -109,7 +105,7 @@ class CitizenCalls:
             raise CallLost
         return result
 
-    async def call(
+    async def call[T](
         self,
         member: Member,
         awaitable: Awaitable[T],
@@ -140,7 +136,7 @@ class CitizenCalls:
             raise CallLost
         return result
 
-    async def attempt(
+    async def attempt[T](
         self, member: Member, awaitable: Awaitable[T], limit_s: float | None = None
     ) -> T | None:
         """Await a call to a citizen, returning None where `call` would raise `CallLost`.

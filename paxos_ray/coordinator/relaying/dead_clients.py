@@ -6,8 +6,6 @@ but it means that nothing has to poll. Whenever the check fails or the relay res
 simply expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -7,8 +7,6 @@ might appear to be missing. Another relay delivers them instead, since the unkno
 launched by a coordinator that can reach the control service.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

@@ -1,15 +1,12 @@
 """Records the events that a relay notices, and exchanges them with the citizens' copies."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 from ray.exceptions import RayError
-from typing_extensions import override
 
 from paxos_ray.coordinator.relaying import isolation
 from paxos_ray.coordinator.relaying.event_recorder import EventRecorder
@@ -165,7 +162,7 @@ class EventLog(EventRecorder):
         request = ExchangeEvents(events=rows, since=None if self._only_sends else contact.received)
         try:
             news, received = await member.citizen.request(request)
-        except (RayError, PaxosError):
+        except RayError, PaxosError:
             await asyncio.sleep(SHARE_DELAY_S)  # before the next attempt
             return
         has_restarted = contact.received != START and contact.received[0] != received[0]

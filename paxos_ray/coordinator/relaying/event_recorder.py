@@ -1,7 +1,5 @@
 """Logs and stores an island's events. Does not need Ray, so embedded islands use it too."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from dataclasses import replace

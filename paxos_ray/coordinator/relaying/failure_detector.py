@@ -20,8 +20,6 @@ more time, and the other citizens are notified. A citizen that is waiting for it
 and is suspected if a majority of the voters have much faster disks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping

@@ -9,8 +9,6 @@ A correction has the original's ID and a slightly earlier time, so it replaces t
 copy of the events. Any relay can make it, since Ray may stop the one that was isolated.
 """
 
-from __future__ import annotations
-
 import math
 import uuid
 from collections import Counter, defaultdict

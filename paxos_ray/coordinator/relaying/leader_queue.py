@@ -1,7 +1,5 @@
 """Holds calls to the leader until they have a result, even across leader changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

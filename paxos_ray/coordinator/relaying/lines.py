@@ -7,17 +7,14 @@ This reveals the loss before Ray reports it, so the citizen is suspected and the
 new leader. However, it is replaced only after Ray's report or a long silence.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 import ray
 from ray.exceptions import RayError
-from typing_extensions import override
 
 from paxos_ray.client.interfaces import ProcessLost
 from paxos_ray.coordinator.relaying.dead_clients import DeadClients

@@ -3,8 +3,6 @@
 If the coordinator and its deputy both see a change, their events have the same ID.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Measures how long writes wait for a failover."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -5,8 +5,6 @@ to a round trip. The relay therefore waits for that write, which announces the c
 slow network it has to wait longer, and each pulse has to carry more.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 SAMPLES = 8

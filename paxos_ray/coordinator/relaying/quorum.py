@@ -1,7 +1,5 @@
 """Determines which voters are responding and whether a majority can accept writes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

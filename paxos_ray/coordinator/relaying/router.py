@@ -9,8 +9,6 @@ Safety does not depend on the router. It may die at any time, be slow, or run tw
 call that it makes is safe to repeat.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

@@ -1,7 +1,5 @@
 """Schedules each citizen's next turn and lets tasks wait for changes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable

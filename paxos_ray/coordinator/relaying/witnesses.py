@@ -4,8 +4,6 @@ A relay alone cannot tell a lost node from a broken link to that node, or from i
 This is like SWIM's indirect probes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -86,5 +84,5 @@ async def _poll(
 async def _ask(witness: Peer, request: Request[bool]) -> bool | None:
     try:
         return await witness.request(request)
-    except (RayError, PaxosError):  # the citizen is gone, or runs an earlier release
+    except RayError, PaxosError:  # the citizen is gone, or runs an earlier release
         return None

@@ -4,8 +4,6 @@ Size is a poor estimate: one 100 KB value is applied much faster than 100 KB of 
 the number of top-level calls, because a transaction or a host's commit contains many others.
 """
 
-from __future__ import annotations
-
 from paxos_ray.machines.errors import Malformed
 from paxos_ray.machines.values.plain_pickle import loads
 
@@ -16,7 +14,7 @@ def count_values(body: bytes, limit: int) -> int:
     Stops as soon as the count exceeds `limit`. A malformed entry always exceeds it."""
     try:
         values = [loads(body)]
-    except (Malformed, MemoryError):
+    except Malformed, MemoryError:
         return limit + 1
     for value in values:
         if isinstance(value, dict):

@@ -1,7 +1,5 @@
 """The caller's record of an unfinished call or message to a durable actor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -3,8 +3,6 @@
 Other threads only enqueue their calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import secrets

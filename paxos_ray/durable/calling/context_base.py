@@ -15,8 +15,6 @@ Most members take the ID of the handle's `island`, because a method may also use
 Stores on those islands do not know the calling actor, so it has no holder, parent or origin there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from hashlib import blake2b

@@ -13,10 +13,8 @@ Starts, signals and `follow` wait for no outcome, so they are not dependencies.
 `tests/durable/workflows/test_dependency_rules.py` crosses every path with every rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from paxos_ray.client.home import IslandId
 from paxos_ray.client.response import Response
@@ -29,13 +27,11 @@ from paxos_ray.machines.actors.schema.rows import parser_of, plain_row
 from paxos_ray.machines.actors.schema.run_rows import RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 
-T = TypeVar("T")
-
 
 class Send(Protocol):
     """Makes a store call that is safe to repeat, and returns its result."""
 
-    def __call__(self, call: StoreCall[T], /) -> Awaitable[T]:
+    def __call__[T](self, call: StoreCall[T], /) -> Awaitable[T]:
         """Make the call."""
 
 

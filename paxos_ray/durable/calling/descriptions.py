@@ -1,7 +1,5 @@
 """Reads and caches the information that a caller needs about a group's class."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from paxos_ray.client.client import Client

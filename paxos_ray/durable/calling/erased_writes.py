@@ -4,8 +4,6 @@ The step must store no more data. But its locks, permits and queue items belong 
 session, which outlives the step, so other work would wait forever if it could not return them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.calls import Store, wire_name

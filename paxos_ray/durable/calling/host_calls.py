@@ -12,8 +12,6 @@ only once. See `streams`.
 Like `pending_calls`, which uses it, this module performs no I/O and never reads a clock.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

@@ -8,14 +8,12 @@ The sender first *lends* the value under a key that expires with its session. A 
 leaves nothing behind. All functions in this module block while they transfer data.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import pickle
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 from paxos_ray.client import blocking
@@ -42,8 +40,6 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import OutcomeUnknown, StorageError, TimedOut, UpgradeNeeded, ValueLost
 from paxos_ray.wire.large_values import Content, PackedValue, unpack_value
-
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -239,7 +235,7 @@ def ending_on_error(loan: Loan | None) -> Iterator[None]:
         raise
 
 
-def with_patience(work: Callable[[], T], is_patient: bool = True) -> T:
+def with_patience[T](work: Callable[[], T], is_patient: bool = True) -> T:
     """Run work that is safe to repeat, retrying through outages if `is_patient` is true."""
     while is_patient:
         with suppress(TimedOut, OutcomeUnknown):

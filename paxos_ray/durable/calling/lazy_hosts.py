@@ -1,7 +1,5 @@
 """Tells an embedded island which groups its process uses, so it can start their hosts lazily."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos_ray.client.client import Client

@@ -5,8 +5,6 @@ If it applies only to a start, also add it to `check_not_for_start`. `ActorMetho
 then accept the keyword, and copies and pickles preserve its value.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from typing import Any, Final, Literal, NamedTuple, Self, get_args

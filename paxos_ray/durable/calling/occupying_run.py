@@ -1,7 +1,5 @@
 """Names the run that occupies an actor, for the error raised when a wait times out behind it."""
 
-from __future__ import annotations
-
 from sys import maxsize
 from typing import Final
 

@@ -5,8 +5,6 @@ results. If they filled `Limits.client_bytes`, the process could not even send t
 the run. They are therefore *parked*: they are accounted for here instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Final

@@ -14,8 +14,6 @@ message. It also posts copies of the calls, because the message outlives this pr
 `host.placeholders`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Builds the messages that stand in for unanswered calls. See `durable.host.placeholders`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

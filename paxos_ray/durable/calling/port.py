@@ -1,12 +1,10 @@
 """Gives this package's pure objects access to a `Client`'s island."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
@@ -23,12 +21,10 @@ from paxos_ray.machines.actors.schema.retention_rows import (
 from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import OutcomeUnknown, Overloaded, TimedOut
 
-T = TypeVar("T")
-
 _RETRY_DELAY_S = 0.1
 
 
-def call_store(client: Client, call: StoreCall[T], limit_s: float | None) -> T:
+def call_store[T](client: Client, call: StoreCall[T], limit_s: float | None) -> T:
     """Call the store and block until the result arrives.
 
     Raises `TimedOut` on a timeout. Raises `UpgradeNeeded`, without sending anything, if the
@@ -43,7 +39,7 @@ def call_store(client: Client, call: StoreCall[T], limit_s: float | None) -> T:
     return response.result(limit_s)
 
 
-async def call_store_async(client: Client, call: StoreCall[T]) -> T:
+async def call_store_async[T](client: Client, call: StoreCall[T]) -> T:
     """Async version of `call_store`, without a timeout."""
     response: Response[T]
     if is_change(call):
@@ -54,7 +50,7 @@ async def call_store_async(client: Client, call: StoreCall[T]) -> T:
     return await response
 
 
-async def ask_island(client: Client, call: StoreCall[T]) -> T:
+async def ask_island[T](client: Client, call: StoreCall[T]) -> T:
     """Make a call that is safe to repeat and return its result, retrying through outages."""
     while True:
         with suppress(TimedOut, OutcomeUnknown, Overloaded):

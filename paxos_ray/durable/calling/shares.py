@@ -13,8 +13,6 @@ do. Other calls are rejected only when their owner already uses as much as remai
 `MAX_PARKED_LIMITS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

@@ -12,8 +12,6 @@ one of three ways:
 See `host.callers` for the host's side.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.calling.call import Call

@@ -4,13 +4,11 @@ The coroutine delegates all waiting to a `Waiter`. A `Blocking` waiter never sus
 so `finish` can run it in the calling thread without an event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.client import blocking, feature_level
 from paxos_ray.client.client import Client
@@ -32,8 +30,6 @@ from paxos_ray.machines.classes.running_method import in_workflow
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import OutcomeUnknown
 
-T = TypeVar("T")
-
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
 
@@ -49,16 +45,16 @@ class Waiter:
         """Return a reader for a group's store, with this timeout for each query."""
         return AsyncStoreReader(group, partial(self.ask, timeout_s=timeout_s))
 
-    async def ask(self, query: Query[T], timeout_s: Duration = TIMEOUT_S) -> T:
+    async def ask[T](self, query: Query[T], timeout_s: Duration = TIMEOUT_S) -> T:
         """Run a query and return its result."""
         limit_s = limit_of(timeout_s)
         return await self.result(await self.read(query, limit_s), limit_s)
 
-    async def read(self, query: Query[T], limit_s: float | None) -> Response[T]:
+    async def read[T](self, query: Query[T], limit_s: float | None) -> Response[T]:
         """See `Client.read`."""
         return await self.client.read_async(query, limit_s)
 
-    async def write(self, operation: Change[T]) -> T:
+    async def write[T](self, operation: Change[T]) -> T:
         """Apply a change and return its result.
 
         Raises `UpgradeNeeded` if the island's feature level is too low for the change.
@@ -66,21 +62,21 @@ class Waiter:
         await self.require(level_of(operation))
         return await self.result(await self._write(operation), limit_of(TIMEOUT_S))
 
-    async def write_within(self, operation: Change[T], limit_s: float | None) -> T:
+    async def write_within[T](self, operation: Change[T], limit_s: float | None) -> T:
         """Apply a change whose feature level the caller has checked, and return its result.
 
         Waits up to `limit_s` for capacity, and up to `limit_s` again for the result.
         """
         return await self.result(await self._write(operation, limit_s), limit_s)
 
-    async def call_until_answered(self, call: StoreCall[T]) -> T:
+    async def call_until_answered[T](self, call: StoreCall[T]) -> T:
         """Run a query or an idempotent change, retrying if the session ends in the meantime."""
         send: Callable[[Any], Awaitable[T]] = self.write if is_change(call) else self.ask
         while True:
             with suppress(OutcomeUnknown):
                 return await send(call)
 
-    async def result(self, response: Response[T], limit_s: float | None) -> T:
+    async def result[T](self, response: Response[T], limit_s: float | None) -> T:
         """See `Response.result`."""
         return await _within(response, limit_s, "the call continues")
 
@@ -117,7 +113,7 @@ class Waiter:
     def _references(self) -> References:
         return self.client.link.references
 
-    async def _write(self, operation: Change[T], patience_s: float | None = None) -> Response[T]:
+    async def _write[T](self, operation: Change[T], patience_s: float | None = None) -> Response[T]:
         return await self.client.write_async(operation, patience_s)
 
 
@@ -126,11 +122,11 @@ class Blocking(Waiter):
 
     __slots__ = ()
 
-    async def read(self, query: Query[T], limit_s: float | None) -> Response[T]:
+    async def read[T](self, query: Query[T], limit_s: float | None) -> Response[T]:
         """See `Waiter`."""
         return self.client.read(query, limit_s)
 
-    async def result(self, response: Response[T], limit_s: float | None) -> T:
+    async def result[T](self, response: Response[T], limit_s: float | None) -> T:
         """See `Waiter`."""
         return response.result(limit_s)
 
@@ -154,7 +150,7 @@ class Blocking(Waiter):
         """See `Waiter`."""
         return lend_arguments(self.client, method, pickled)
 
-    async def _write(self, operation: Change[T], patience_s: float | None = None) -> Response[T]:
+    async def _write[T](self, operation: Change[T], patience_s: float | None = None) -> Response[T]:
         return self.client.write(operation, patience_s)
 
 
@@ -167,7 +163,7 @@ def awaiting(client: Client) -> Waiter:
     return Blocking(client) if in_workflow() else Waiter(client)
 
 
-def finish(work: Coroutine[Any, Any, T]) -> T:
+def finish[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends and return its result."""
     try:
         work.send(None)
@@ -182,7 +178,7 @@ def _end_loan(lending: asyncio.Future[Loan]) -> None:
         lending.result().end()
 
 
-async def _within(work: Awaitable[T], limit_s: float | None, consequence: str) -> T:
+async def _within[T](work: Awaitable[T], limit_s: float | None, consequence: str) -> T:
     try:
         async with asyncio.timeout(limit_s) as limit:
             return await work

@@ -4,10 +4,6 @@ In other processes, `Island.actors` has already read this information. A client'
 before the worker is running, so their first call may have to wait for the worker.
 """
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.outages import is_awaiting_worker, timed_out
@@ -15,13 +11,11 @@ from paxos_ray.client.response import Response
 from paxos_ray.machines.actors.calls import Query
 from paxos_ray.wire.errors import NoQuorum, TimedOut
 
-T = TypeVar("T")
-
 _MIN_WAIT_S = 0.05
 _MAX_LOOP_BLOCK_S = 1.0
 
 
-def read_from_worker(client: Client, query: Query[T], limit_s: float | None = None) -> T:
+def read_from_worker[T](client: Client, query: Query[T], limit_s: float | None = None) -> T:
     """Return the result of a query. `limit_s` applies only while the worker is down or starting."""
     message = "the call was not sent"
     if limit_s is None and in_event_loop():

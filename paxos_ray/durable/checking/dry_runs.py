@@ -5,8 +5,6 @@ them and then starts the steps. A dry run therefore only has to override the few
 activation does directly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -14,8 +12,7 @@ from contextvars import Context
 from functools import partial
 from threading import TIMEOUT_MAX, Event, Thread
 from types import SimpleNamespace
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.checking.read_only_client import ReadOnlyClient

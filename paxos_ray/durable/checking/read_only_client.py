@@ -1,10 +1,6 @@
 """The client that handles in user code use during a check."""
 
-from __future__ import annotations
-
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import FlowControl

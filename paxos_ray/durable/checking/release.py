@@ -1,7 +1,5 @@
 """Plans, checks and deploys a release for the `deploy` command."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -6,16 +6,12 @@ it stops at the end of each journal, and it skips pinned runs, which would impor
 of the program.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from itertools import chain, islice, takewhile, zip_longest
-from typing import Any, Final
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.actors import Actors

@@ -3,8 +3,6 @@
 These are timers and messages, including the messages that start or signal runs.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterator
 from typing import NamedTuple

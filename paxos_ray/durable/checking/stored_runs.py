@@ -6,8 +6,6 @@ state and the first journal entry are unchanged. A journal is append-only until 
 continues as new or is migrated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

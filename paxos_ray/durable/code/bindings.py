@@ -1,7 +1,5 @@
 """Determines from a module's source where a global variable comes from."""
 
-from __future__ import annotations
-
 import ast
 import logging
 import os

@@ -1,7 +1,5 @@
 """Finds all code and values that a durable actor class refers to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from types import FunctionType

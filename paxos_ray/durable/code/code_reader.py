@@ -1,7 +1,5 @@
 """Reads durable actor code to compute its digests."""
 
-from __future__ import annotations
-
 import inspect
 import random
 from collections.abc import Mapping

@@ -8,8 +8,6 @@ also contain copies. Users get a warning instead: at deployment if the problem i
 code, and otherwise from the host.
 """
 
-from __future__ import annotations
-
 import dis
 from collections import defaultdict
 from collections.abc import Hashable, Iterator

@@ -1,7 +1,5 @@
 """Builds durable actor deployments. See `data.deployment_fields`."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import pickle

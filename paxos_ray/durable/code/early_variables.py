@@ -4,8 +4,6 @@ Hosts do not import the deployed modules. They receive the values from the deplo
 instead, so `URL = os.getenv("DATABASE")` does not see a variable set in a `runtime_env`.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

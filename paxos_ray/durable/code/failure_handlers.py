@@ -1,7 +1,5 @@
 """Validates the methods that workflows specify as `on_failure`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import FunctionType
 

@@ -4,8 +4,6 @@ Python would pass the `Field` object itself, which is truthy. Hosts fill in the 
 than callers, so the digests of calls and steps cover only what the caller passed.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Distinguishes a moved or edited function from a different one with the same name."""
 
-from __future__ import annotations
-
 import dis
 import inspect
 import pkgutil

@@ -5,8 +5,6 @@ On Ray, each group has its own processes. On embedded and test islands, all grou
 one that is missing. Values are secrets: they are compared in memory and never logged.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -4,8 +4,6 @@ A file usually changes before the next deployment, and can do so at any point in
 therefore checked before a run wakes up, before each step attempt and on each import.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from contextvars import ContextVar

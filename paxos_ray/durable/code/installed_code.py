@@ -1,7 +1,5 @@
 """Checks whether the installed application matches the one a class was deployed with."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

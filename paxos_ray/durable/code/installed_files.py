@@ -4,8 +4,6 @@ Installed code is pickled by name only, so hosts run whichever files are on thei
 deployment records a digest of the files to protect pinned runs.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Mapping

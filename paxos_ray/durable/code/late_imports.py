@@ -4,8 +4,6 @@ Hosts import these modules from their own files. The deploying program does not 
 import them.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ class. The stored pickle refers to each value by its global variable instead. Wh
 version is loaded for a pinned run, it therefore uses the current value.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ were active in each generation. A stored state has been through the migrations o
 that wrote it. See `Writers`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ A mock made with `autospec=True` cannot be pickled. The island's hosts call the 
 anyway (see `testing.local.patches`), so the pickle only has to keep the variable's place.
 """
 
-from __future__ import annotations
-
 import sys
 from types import FunctionType
 from typing import Any

@@ -4,8 +4,6 @@ With copies, every host would generate the same numbers and see the deploying pr
 variables. The variables' values would also end up in the log.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

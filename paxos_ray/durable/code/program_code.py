@@ -1,7 +1,5 @@
 """The live class that a program passed for a group, which in-process hosts run."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType

@@ -1,7 +1,5 @@
 """The interface between deployment and hosts that run inside the deploying program."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager

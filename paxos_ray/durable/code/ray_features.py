@@ -1,7 +1,5 @@
 """Finds the features of Ray actors that a class relies on, but that durable actors lack."""
 
-from __future__ import annotations
-
 import asyncio
 import dis
 import inspect

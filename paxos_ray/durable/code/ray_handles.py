@@ -5,8 +5,6 @@ it or its calls hang forever. A `LostHandle` replaces it there, so that the dura
 be loaded and migrated.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from importlib import import_module

@@ -7,8 +7,6 @@ This module derives both IDs from the deployment alone, so they are the same on 
 between versions.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 This includes classes passed in arguments, module members and modules that methods import.
 """
 
-from __future__ import annotations
-
 import gc
 import re
 import sys

@@ -5,8 +5,6 @@ persisted. Deployment warns about mutable ones, and hosts raise an alarm when th
 also watch global variables but only log a warning, since sharing those is often intentional.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ exception, the *cause*. Because that combined class is created dynamically, the 
 cause and `TASK_MARK`, and the classes are recombined for the workflow method.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from importlib import import_module
 from types import new_class

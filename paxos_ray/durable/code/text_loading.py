@@ -1,7 +1,5 @@
 """Loads migrations stored as source text. Their pickles call these functions by name."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from contextvars import ContextVar

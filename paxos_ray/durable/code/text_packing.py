@@ -6,8 +6,6 @@ resolved in the release that loads the actor. The values of the application's va
 therefore never stored.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Callable, Collection, Iterable

@@ -6,8 +6,6 @@ so two programs are compared only on the parts they have in common. A version is
 fingerprint, plus a suffix if it differs from an earlier version only in its parts.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """The shared base of `DurableList` and `DurableDict`."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -9,15 +7,13 @@ from contextvars import ContextVar
 from copy import deepcopy
 from functools import wraps
 from reprlib import recursive_repr
-from typing import Any, ClassVar, NamedTuple, Self, TypeVar, cast
+from typing import Any, ClassVar, NamedTuple, Self, cast
 
 from paxos_ray.durable.collections.table import ItemTable
 from paxos_ray.machines.errors import NoContext, TurnCancelled
 
 being_pickled: ContextVar[bool] = ContextVar("paxos_ray state pickling", default=False)
 """Whether actor state is being pickled or unpickled, which may be only a dry run."""
-
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 class Reference(NamedTuple):
@@ -32,7 +28,7 @@ class Reference(NamedTuple):
     length: int
 
 
-def atomic(method: Method) -> Method:
+def atomic[Method: Callable[..., Any]](method: Method) -> Method:
     """Lock a method that uses the item table, since a turn's threads can share a collection."""
 
     @wraps(method)

@@ -6,8 +6,6 @@ query must do neither, so it works on a copy of each table.
 
 # ruff: noqa: SLF001 - collections hide these members from users
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """`DurableDict`, a sorted mapping that is stored item by item."""
 
-from __future__ import annotations
-
 from collections.abc import (
     ItemsView,
     Iterable,
@@ -12,7 +10,7 @@ from collections.abc import (
     ValuesView,
 )
 from numbers import Number
-from typing import TYPE_CHECKING, Any, Self, TypeVar, final, overload
+from typing import TYPE_CHECKING, Any, Self, final, overload
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.durable.collections.base import DurableCollection, atomic
@@ -20,14 +18,11 @@ from paxos_ray.machines.actors.schema import item_rows
 from paxos_ray.machines.actors.schema.item_rows import END, FIRST_ITEM
 from paxos_ray.machines.actors.schema.keys import ActorKey, bounds_of, decode_key, encode_key
 
-K = TypeVar("K", bound=ActorKey)
-V = TypeVar("V")
-
 _KEY = "a key of a DurableDict"
 
 
 @final
-class DurableDict(DurableCollection, MutableMapping[K, V]):
+class DurableDict[K: ActorKey, V](DurableCollection, MutableMapping[K, V]):
     """A dict for durable actor attributes that grow large.
 
     A turn loads only the items it uses and stores only the items it changes, including changes made
@@ -191,7 +186,7 @@ class DurableDict(DurableCollection, MutableMapping[K, V]):
             number: Any = key  # as in a dict, 1.0 and True find the key 1
             is_whole = type(key) is not str and isinstance(key, Number) and int(number) == number
             encoded = encode_key(int(number) if is_whole else key)
-        except (InvalidArgument, ArithmeticError, TypeError, ValueError):
+        except InvalidArgument, ArithmeticError, TypeError, ValueError:
             return None
         return encoded if self._table.exists(encoded) else None
 
@@ -215,16 +210,16 @@ class _View:
         return list, (), None, iter(self)  # type: ignore[call-overload]
 
 
-class _Keys(_View, KeysView[K]):
+class _Keys[K: ActorKey](_View, KeysView[K]):
     def __reversed__(self) -> Iterator[K]:
         yield from reversed(self._mapping)
 
 
-class _Values(_View, ValuesView[V]):
+class _Values[V](_View, ValuesView[V]):
     def __reversed__(self) -> Iterator[V]:
         return (self._mapping[key] for key in reversed(self._mapping))
 
 
-class _Items(_View, ItemsView[K, V]):
+class _Items[K: ActorKey, V](_View, ItemsView[K, V]):
     def __reversed__(self) -> Iterator[tuple[K, V]]:
         return ((key, self._mapping[key]) for key in reversed(self._mapping))

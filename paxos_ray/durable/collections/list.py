@@ -1,20 +1,16 @@
 """`DurableList`. Items are keyed by consecutive integers so that both ends can grow or shrink."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator, MutableSequence
-from typing import Any, SupportsIndex, TypeVar, final, overload
+from typing import Any, SupportsIndex, final, overload
 
 from paxos_ray.durable.collections.base import DurableCollection, atomic
 from paxos_ray.machines.actors.schema.item_rows import after
 from paxos_ray.machines.actors.schema.keys import encode_key
 
-T = TypeVar("T")
-
 
 @final
-class DurableList(DurableCollection, MutableSequence[T]):
+class DurableList[T](DurableCollection, MutableSequence[T]):
     """A list for durable actor attributes that grow large.
 
     A turn loads only the items it uses and stores only the items it changes, including changes made

@@ -1,7 +1,5 @@
 """Key sets represented as ranges."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 

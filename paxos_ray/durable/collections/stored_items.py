@@ -1,7 +1,5 @@
 """Reads a collection's items from the island without loading any user code."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, Final, cast
 

@@ -4,8 +4,6 @@ Between turns, items are kept only as pickles. A turn therefore has to compare o
 unpickled, and an item behaves the same whether or not its actor was reloaded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Host-side handling of cron expressions and time zones. The store's side is `cron_timers`."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator
@@ -168,7 +166,7 @@ def _load_zone(name: str) -> tzinfo:
         return UTC
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise InvalidArgument(
             f"the time zone {name!r} is unknown on this host's node. Pass a name such as "
             "'Europe/Berlin'. If the name is correct, install the tzdata package on every node"

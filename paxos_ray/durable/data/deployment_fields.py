@@ -4,8 +4,6 @@ A deployment is a dict of plain values. This way the store never has to load the
 preserves fields that only a later release understands. `code.deployment` builds deployments.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Collection, Mapping, Sequence
 from io import BytesIO

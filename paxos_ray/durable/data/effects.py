@@ -1,7 +1,5 @@
 """The timers and messages that methods produce, as shared between contexts and hosts."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ cannot change. Instead, a new schedule takes over the pickle of an existing one 
 arguments, after which their digests match.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache, cached_property
 from typing import Any, Protocol

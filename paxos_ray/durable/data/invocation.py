@@ -1,7 +1,5 @@
 """What a context knows about the code that it was created for."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 

@@ -4,15 +4,11 @@ Journals and states contain instances pickled by earlier releases, such as the r
 `step(run.status)`.
 """
 
-from __future__ import annotations
-
 from dataclasses import MISSING, fields
-from typing import Any, TypeVar
-
-C = TypeVar("C", bound=type)
+from typing import Any
 
 
-def gains_fields(cls: C) -> C:
+def gains_fields[C: type](cls: C) -> C:
     """Make a slotted dataclass use defaults for any fields missing from a pickle."""
     cls.__setstate__ = _set_state  # type: ignore[attr-defined]
     return cls

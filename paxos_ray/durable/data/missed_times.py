@@ -5,8 +5,6 @@ A schedule has at most one firing in progress, so catching up needs no queue. Af
 waits for a host or for its actor, so `is_outdated` checks it again just before it runs.
 """
 
-from __future__ import annotations
-
 from itertools import islice, takewhile
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ Requests and responses are sent as plain tuples so that every release can read t
 `parse`.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from dataclasses import dataclass

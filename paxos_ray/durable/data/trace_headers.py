@@ -4,8 +4,6 @@ The header travels with the arguments, including into a journal's first entry. T
 it, and no digest covers it. Earlier releases ignore it because `pickle` ignores trailing data.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from paxos_ray.client.tracing import active_api, current_parent, to_header

@@ -1,7 +1,5 @@
 """Pickling for durable actor arguments, results and state, with a fast path for plain values."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from io import BytesIO

@@ -1,7 +1,5 @@
 """Warns about code that behaves differently in a durable actor than in a plain object."""
 
-from __future__ import annotations
-
 import decimal
 import inspect
 import logging

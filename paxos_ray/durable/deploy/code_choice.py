@@ -1,7 +1,5 @@
 """Decides whether a class is deployed from source or by value, and describes it."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from io import BytesIO
@@ -168,7 +166,7 @@ class CodeChoice(NamedTuple):
         assert self.current is not None
         try:
             described = self._from_source(options)
-        except (InvalidArgument, InvalidClass):
+        except InvalidArgument, InvalidClass:
             if (replaced := self._replaced_pickle()) is None:
                 raise
             return replaced

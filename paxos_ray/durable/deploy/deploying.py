@@ -10,8 +10,6 @@ is a compare-and-swap: it names the version it replaces, and the store rejects i
 got there first. The second stage then restarts and usually finds nothing left to write.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Errors and warnings refer to lines by number, since any part of a line may be a secret.
 """
 
-from __future__ import annotations
-
 import codecs
 import logging
 import os

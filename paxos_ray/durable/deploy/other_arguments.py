@@ -1,7 +1,5 @@
 """Warns a program that deploys one class twice, as if each deployment constructed one actor."""
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

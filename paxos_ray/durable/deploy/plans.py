@@ -12,8 +12,6 @@ the class is *described* as a `Code`, whose fingerprint is compared with those k
 `deploying` stores the result. Run checks use it to test new code first.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, cast

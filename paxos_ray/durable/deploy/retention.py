@@ -1,7 +1,5 @@
 """The client side of retention periods. See `machines.actors.turns.retention` for the rules."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Any, cast

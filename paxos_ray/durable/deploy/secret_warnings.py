@@ -1,7 +1,5 @@
 """Warns about pydantic secrets, which a deployment's pickles store in plain text."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

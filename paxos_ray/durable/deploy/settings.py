@@ -1,7 +1,5 @@
 """Validates the settings that a program passes for an actor group."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ last message that a forced deletion drops. All three reads work the same way: th
 `Wait` and runs no turns until the response ends the wait and advances the actor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from sys import maxsize

@@ -1,7 +1,5 @@
 """A host's in-memory actor cache."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from math import inf
 from typing import Any, Final

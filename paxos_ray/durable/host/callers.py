@@ -19,8 +19,6 @@ of an actor. These notes are unrelated to the notes in a run's journal.
 See `calling.host_calls` for the caller's side and `host` for the rules.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

@@ -11,8 +11,6 @@ next round's patience is longer than that round took, so turns that were merely 
 time.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.durable.host.slots import Actor, Slot, Turn

@@ -48,8 +48,6 @@ them by name.
   commits, and only in its own epoch. A query that was overtaken by later turns runs again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

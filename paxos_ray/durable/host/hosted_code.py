@@ -6,8 +6,6 @@ the other direction: the few facts that the host needs about the class, and the 
 uses to make requests of the driver.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The host reports its actors' activity and responds when the store asks whether a
 `machines.actors.runs.idle_actors` for the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -8,8 +8,6 @@ Only a query on a copy can be overtaken by later turns. If one of them changed a
 reads, the query runs again, and the actor starts no new turns until the query finishes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

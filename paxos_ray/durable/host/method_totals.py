@@ -1,7 +1,5 @@
 """Counts a host's turns by method, for status and metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -9,8 +9,6 @@ A view can be stale by the time it arrives. This is harmless, because the store 
 and commit, and the next view corrects any mistakes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos_ray.durable.host.callers import Callers

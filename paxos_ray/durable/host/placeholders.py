@@ -18,8 +18,6 @@ contains a copy of the call.
   So do the messages behind a call whose large arguments were lost with its caller.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The host's side of cron schedules. `cron_timers` has the store's side."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Protocol

@@ -10,8 +10,6 @@ The slot admits no calls in the meantime. A caller names its latest message in e
 calls never overtake its messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

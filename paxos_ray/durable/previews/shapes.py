@@ -3,8 +3,6 @@
 Reads the stand-in objects that `inspection` builds from their pickles.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Any
@@ -23,7 +21,7 @@ def frame_shape(state: dict[str, Any]) -> tuple[int, ...] | None:
         first, second, *_ = state["_mgr"].values
         axes = first if state["_typ"] == "series" else second
         return tuple(map(_length, reversed(axes)))
-    except (AttributeError, LookupError, TypeError, ValueError):
+    except AttributeError, LookupError, TypeError, ValueError:
         return None
 
 

@@ -3,8 +3,6 @@
 The libraries do not need to be installed: this module reads the stand-ins that `inspection` builds.
 """
 
-from __future__ import annotations
-
 import pickletools
 import struct
 from collections.abc import Iterator

@@ -18,8 +18,6 @@ Comments in this package cite rules by name, such as "resumed steps". The rules 
 manual's page about durable actor hosts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import secrets

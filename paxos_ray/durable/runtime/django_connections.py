@@ -6,8 +6,6 @@ forever. This module never imports Django. Callers must first check that `DJANGO
 `sys.modules`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -8,8 +8,6 @@ its own client's later calls must not have started. They wait in `Turns`, as do 
 Once the program is stopping, a held call keeps its actor busy.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Iterator

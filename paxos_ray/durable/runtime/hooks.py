@@ -1,7 +1,5 @@
 """Calls user code inside its class's hook. See `hosted`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -5,8 +5,6 @@ resumes it periodically, just as the slot's next owner would. A waiting message 
 mailbox.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

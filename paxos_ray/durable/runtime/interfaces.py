@@ -3,8 +3,6 @@
 The simulator has its own implementation, in which actor states are numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 from typing import Any, Protocol
 

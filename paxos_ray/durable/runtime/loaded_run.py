@@ -1,7 +1,5 @@
 """A run in a host's memory: its method, its code and the actor that it runs on."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext, suppress

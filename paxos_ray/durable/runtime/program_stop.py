@@ -7,15 +7,13 @@ with the process, and the work runs again on the next start. If the program keep
 recorded after all.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
 
 from paxos_ray import real_time
@@ -31,7 +29,6 @@ if TYPE_CHECKING:
     from paxos_ray.durable.runtime.observability.failure_log import FailureLog
     from paxos_ray.machines.actors.schema.step_rows import AttemptName
 
-Guard = TypeVar("Guard")  # `StopGuard`, whose module imports this one
 
 log = logging.getLogger("paxos_ray")
 
@@ -65,7 +62,7 @@ def describe(group: str, work: Attempt | Turn) -> str:
     return f"{'call' if work.is_call else 'message'} {actor}.{work.method}"
 
 
-class ProgramStop(Generic[Guard]):
+class ProgramStop[Guard]:
     """The shutdown state of one embedded island.
 
     Signal handlers set its flags, so it has no lock.

@@ -5,16 +5,12 @@ On an embedded island, that happens in one of this package's threads. Linux kill
 processes when that thread exits, and Ray then terminates the program.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable
-from typing import Final, ParamSpec
+from typing import Final
 
 from paxos_ray.system import children_of_thread
-
-P = ParamSpec("P")
 
 _POLL_INTERVAL_S: Final = 5.0
 
@@ -26,7 +22,7 @@ def is_ray_connected() -> bool:
     return is_initialized is not None and bool(is_initialized())
 
 
-def outlasting_ray(target: Callable[P, object]) -> Callable[P, None]:
+def outlasting_ray[**P](target: Callable[P, object]) -> Callable[P, None]:
     """Wrap a thread's `target` so that the thread outlives any cluster that it starts."""
 
     def run(*args: P.args, **kwargs: P.kwargs) -> None:

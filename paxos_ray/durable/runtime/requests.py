@@ -1,7 +1,5 @@
 """A host's handlers for the requests that `wire.requests` defines."""
 
-from __future__ import annotations
-
 import asyncio
 
 from paxos_ray.client.event_loop import shared_loop

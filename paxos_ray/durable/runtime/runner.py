@@ -12,8 +12,6 @@ Every actor call passes through `run` and `_call_method`, and a test counts the 
 they make. That is why only their rare paths are separate functions.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Computes the times of a host's schedules, and warns about skipped times and duplicates."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

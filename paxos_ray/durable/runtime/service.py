@@ -1,7 +1,5 @@
 """A running host: the I/O-free `Host`, driven by the clients' event loop and turn threads."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import threading

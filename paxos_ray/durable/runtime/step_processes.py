@@ -1,9 +1,7 @@
 """Detached step processes, as seen by hosts and their supervisor."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, StoreCall, change_of, query_of
@@ -12,13 +10,11 @@ from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.actors.schema.step_rows import ASKED, AttemptName, AttemptRecord
 from paxos_ray.released_names import keep_names
 
-T = TypeVar("T")
-
 
 class Ask(Protocol):
     """Sends a call to a store, waiting while the island is unavailable."""
 
-    def __call__(self, call: StoreCall[T], /) -> Awaitable[T]:
+    def __call__[T](self, call: StoreCall[T], /) -> Awaitable[T]:
         """Return the store's response."""
 
 

@@ -4,8 +4,6 @@ When a Ray task's values are passed by reference, additional Ray tasks read and 
 they never pass through the host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -11,8 +11,6 @@ program itself is waiting for. A run whose timeout is already ticking keeps star
 `StepQueue.has_deadline`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """Reads and digests the arguments of a group's schedules. See `data.equal_schedules`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

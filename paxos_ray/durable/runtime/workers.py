@@ -13,8 +13,6 @@ Steps have their own lead. When it runs out of steps, it moves on to the turns t
 outcomes, unless turns already have a lead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
@@ -22,14 +20,10 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos_ray import real_time
 from paxos_ray.durable.runtime.ray_parent import outlasting_ray
-
-T = TypeVar("T")
-R = TypeVar("R")
-R_contra = TypeVar("R_contra", contravariant=True)
 
 WAITING_S: Final = 0.001
 """How long a blocked method may delay other turns before another thread becomes the lead."""
@@ -47,7 +41,7 @@ IDLE_S: Final = 30.0
 """How long an idle thread waits before it exits."""
 
 
-class _Work(Protocol[T, R_contra]):
+class _Work[T, R](Protocol):
     """See `Turns` and `StepQueue`."""
 
     now: float
@@ -55,11 +49,11 @@ class _Work(Protocol[T, R_contra]):
     @property
     def startable(self) -> int: ...
     def next(self) -> T | None: ...
-    def finish(self, turn: T, outcome: R_contra, time_s: float, /) -> None: ...
+    def finish(self, turn: T, outcome: R, time_s: float, /) -> None: ...
 
 
 @dataclass(slots=True, eq=False)
-class Lane(Generic[T, R]):
+class Lane[T, R]:
     """One kind of work and the threads that run it.
 
     Attributes:

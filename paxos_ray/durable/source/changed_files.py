@@ -5,8 +5,6 @@ and with the bytecode cache from the import. Variables prove nothing, because pr
 reassign them.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 import struct
@@ -61,7 +59,7 @@ def was_edited_since_import(module: ModuleType, path: Path) -> bool:
 def _differs(path: Path, content: bytes, loaded: Iterator[CodeType]) -> bool:
     try:
         compiled = compile(content, path, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return False  # may be just a warning; if not, the host's import reports it
     cached = _outdated_cache(path)
     if cached is not None and _comparable(cached) != _comparable(compiled):
@@ -90,7 +88,7 @@ def _outdated_cache(path: Path) -> CodeType | None:
         if magic != MAGIC_NUMBER or flags or is_current:
             return None
         code: CodeType = marshal.loads(content[_CACHE_HEADER.size :])
-    except (OSError, EOFError, ValueError, struct.error):
+    except OSError, EOFError, ValueError, struct.error:
         return None
     return code
 

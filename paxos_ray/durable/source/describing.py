@@ -1,7 +1,5 @@
 """Describes a class and its application's files for a deployment."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from types import FunctionType
 from typing import Any

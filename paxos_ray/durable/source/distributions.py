@@ -1,7 +1,5 @@
 """Generates the files that `importlib.metadata` reads a deployed application's version from."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

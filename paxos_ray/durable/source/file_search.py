@@ -1,7 +1,5 @@
 """Lists the files in an application's directories, skipping those that are not part of it."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

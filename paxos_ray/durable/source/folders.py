@@ -7,8 +7,6 @@ A process verifies a directory against the digest before using it. If another pr
 writing the directory, has crashed or has modified it, the new process simply creates its own.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

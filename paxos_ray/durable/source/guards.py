@@ -1,7 +1,5 @@
 """Blocks two common patterns that would corrupt data in a host's copy of an application."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

@@ -5,8 +5,6 @@ garbage collector's references, which triggers no properties or lazy proxies and
 threads modify the objects.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque

@@ -4,8 +4,6 @@ This requires neither Git nor a repository and reads no per-user Git settings, s
 machine and an image build agree on a deployment's files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter

@@ -8,8 +8,6 @@ reporting a change, which only costs the earlier version a separate copy of that
 The same applies to statements that pass the version's code elsewhere later, such as in a step.
 """
 
-from __future__ import annotations
-
 import ast
 import datetime as dt
 import logging

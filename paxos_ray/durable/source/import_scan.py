@@ -1,7 +1,5 @@
 """Finds the top-level packages that a file imports, without running it."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Callable
@@ -16,7 +14,7 @@ def imported_packages(content: bytes, is_wanted: Callable[[str], bool]) -> set[s
     """Return the top-level names in a file's `import` statements that satisfy `is_wanted`."""
     try:
         text = decode_source(content)
-    except (SyntaxError, ValueError, LookupError):
+    except SyntaxError, ValueError, LookupError:
         return set()  # Python cannot import it either
     # Parsing is slow and few files mention a wanted package, so try a regex first. It also matches
     # strings and comments.
@@ -27,7 +25,7 @@ def imported_packages(content: bytes, is_wanted: Callable[[str], bool]) -> set[s
         return candidates
     try:
         tree = ast.parse(content)
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return candidates  # another version of Python may accept the file
     modules = []
     for node in ast.walk(tree):

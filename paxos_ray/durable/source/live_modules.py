@@ -9,8 +9,6 @@ because one version would then run the other's. `live_watch` reports the cases t
 misses.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

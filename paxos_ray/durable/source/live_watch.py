@@ -1,7 +1,5 @@
 """Warns when versions mix in a live module in a way that `live_modules` could not foresee."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Loads a deployment's version of an application into this process."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -11,10 +9,8 @@ from collections.abc import Callable, Iterable
 from functools import cache, partial
 from inspect import currentframe
 from types import ModuleType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 from weakref import WeakKeyDictionary
-
-from typing_extensions import override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code.code_reader import unwrap

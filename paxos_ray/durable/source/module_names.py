@@ -1,7 +1,5 @@
 """Resolves names through an application's `import` statements without running it."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

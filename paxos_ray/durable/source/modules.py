@@ -4,8 +4,6 @@ One version per process uses the ordinary module names. Every other version is i
 own package prefix, and its `import` statements are redirected there.
 """
 
-from __future__ import annotations
-
 import builtins
 import importlib.util
 import logging
@@ -22,10 +20,8 @@ from inspect import currentframe
 from itertools import dropwhile
 from traceback import walk_stack
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, override
 from weakref import WeakValueDictionary
-
-from typing_extensions import override
 
 from paxos_ray.durable.data.deployment_fields import SourceRecord
 from paxos_ray.durable.source import before_import

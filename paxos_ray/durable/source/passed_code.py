@@ -3,8 +3,6 @@
 A stored version may put data into a live module at run time, but not its code.
 """
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from collections.abc import Collection, Iterator

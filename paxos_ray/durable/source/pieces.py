@@ -7,8 +7,6 @@ first bytes, and its children hold the rest. Digests cover the uncompressed data
 compression varies between machines.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

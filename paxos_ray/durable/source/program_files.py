@@ -5,8 +5,6 @@ are therefore recorded when the program passes a class, which is also when `chec
 verifies them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from contextlib import suppress

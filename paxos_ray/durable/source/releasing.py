@@ -1,7 +1,5 @@
 """Describes a source deployment relative to the files that its group already has."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Keeps the directories of earlier versions out of `sys.path`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The trial runs in a separate process, since modules can change library defaults.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Selects the files for a source deployment without importing or running anything."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable

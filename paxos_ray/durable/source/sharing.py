@@ -5,8 +5,6 @@ copies of those classes, their instances would never compare equal. The result d
 files and the user's list, so deployments do not store it.
 """
 
-from __future__ import annotations
-
 import ast
 from collections import deque
 from collections.abc import Iterator

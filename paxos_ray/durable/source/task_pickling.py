@@ -5,8 +5,6 @@ pickles therefore use ordinary names and record which version wrote them. They c
 variables.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from operator import getitem

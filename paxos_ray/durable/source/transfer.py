@@ -1,12 +1,10 @@
 """Uploads an application's files to an island and downloads them. All functions block."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.calling.large_values import with_patience
@@ -27,8 +25,6 @@ from paxos_ray.machines.errors import UnknownObject
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.wire.errors import StorageError
-
-T = TypeVar("T")
 
 _ENTRY_BYTES: Final = 512 << 10  # an entry ends with the piece that reaches this size
 _PIECES_PER_CALL: Final = 500
@@ -103,7 +99,9 @@ def _read(client: Client, name: str, digests: Iterable[str], is_patient: bool) -
     return pieces
 
 
-def _ask(client: Client, name: str, method: QueryMethod[[list[str]], T], digests: list[str]) -> T:
+def _ask[T](
+    client: Client, name: str, method: QueryMethod[[list[str]], T], digests: list[str]
+) -> T:
     """Query the store about the first batch of digests."""
     return call_store(client, query_of(name, method, digests[:_PIECES_PER_CALL]), TIMEOUT_S)
 

@@ -14,8 +14,6 @@ States and results are test-loaded as soon as they are pickled. A value that can
 fails and rolls back its own call, instead of making the actor unusable after a restart.
 """
 
-from __future__ import annotations
-
 import inspect
 import pickle
 from collections.abc import Callable, Iterator, Mapping

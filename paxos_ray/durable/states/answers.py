@@ -4,8 +4,6 @@ An ordinary program has one class per name. A host has one for each version it h
 more if it imported the file.
 """
 
-from __future__ import annotations
-
 import pickle
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """A host's registry of user classes: one per name, however the class was loaded."""
 
-from __future__ import annotations
-
 import builtins
 import sys
 from collections.abc import Callable, Collection, Iterable

@@ -1,15 +1,11 @@
 """The code of a source deployment."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from types import FunctionType
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.durable.code.class_survey import Survey, methods_in

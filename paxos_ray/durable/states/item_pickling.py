@@ -4,8 +4,6 @@ A class that is not deployed by name is stored with its code, which is far large
 Each collection therefore stores that code once, under its own key, and items refer to the key.
 """
 
-from __future__ import annotations
-
 import pickle
 from contextlib import suppress
 from functools import lru_cache
@@ -60,7 +58,7 @@ class ItemPickler:
                 value = loader.load(item.packed)
             migration.take_over(loader)
             return value
-        except (NoContext, TurnCancelled):
+        except NoContext, TurnCancelled:
             raise
         except Exception as error:  # noqa: BLE001 - unpickling can raise anything
             raise MigrationFailed(

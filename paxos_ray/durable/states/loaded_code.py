@@ -1,7 +1,5 @@
 """The interface between `ActorClass` and a deployment's code, however that code is loaded."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
 from types import FunctionType

@@ -1,17 +1,14 @@
 """The code of a pickled deployment, as used inside the program that deployed it."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Mapping
 from functools import cache, partial, wraps
 from io import BytesIO
 from types import FunctionType
-from typing import Any, Final
+from typing import Any, Final, override
 from weakref import WeakValueDictionary
 
 import cloudpickle
-from typing_extensions import override
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.code.class_survey import Survey, methods_in

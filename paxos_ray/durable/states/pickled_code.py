@@ -1,15 +1,11 @@
 """The code of a pickled deployment."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from types import FunctionType
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope

@@ -6,8 +6,6 @@ This module patches user modules so that pickle sees the deployed member, while 
 one from the file, as it does on a host.
 """
 
-from __future__ import annotations
-
 import copyreg
 import dis
 import sys

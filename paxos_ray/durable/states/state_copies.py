@@ -5,8 +5,6 @@ after a turn, but the steps of an open run may be using the actor in other threa
 actor stays untouched, and the transient attributes are left out of its reduction instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ The pickles name only those libraries' own functions, so earlier releases load t
 is imported only for a value that `may_have_extras`, and it never imports a library itself.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -5,10 +5,8 @@ such as numbers, strings and lists. Their state is a pickle of the attribute dic
 faster to write and load because it names no class.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.durable.collections.base import being_pickled
 from paxos_ray.durable.states.state_pickling import (
@@ -17,8 +15,6 @@ from paxos_ray.durable.states.state_pickling import (
     without_finalizer,
 )
 from paxos_ray.machines.pickling.layouts import layout_of
-
-T = TypeVar("T")
 
 _PICKLING_HOOKS = ("__getstate__", "__reduce__", "__reduce_ex__", "__getnewargs__", "__slots__")
 
@@ -57,7 +53,7 @@ def actor_from(value: Any, cls: Any, is_plain_class: bool, is_copy: bool) -> Any
     return actor
 
 
-def as_state(work: Callable[[Any], T], argument: Any) -> T:
+def as_state[T](work: Callable[[Any], T], argument: Any) -> T:
     """Call a function that pickles, loads or digests a state.
 
     During the call, `__getstate__` and `__setstate__` cannot access collection items, because the

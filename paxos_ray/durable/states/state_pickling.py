@@ -3,8 +3,6 @@
 None of them needs a new state format, so earlier releases can read the same pickles.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 from abc import ABCMeta

@@ -1,7 +1,5 @@
 """Custom pickling for state values, and warnings about those that change meaning on load."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import os

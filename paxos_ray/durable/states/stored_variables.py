@@ -5,8 +5,6 @@ which a pinned run must not see, looks the same as a setting that the program ma
 run therefore keeps its stored values, and the user is told which ones differ.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator, Mapping

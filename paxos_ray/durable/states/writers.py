@@ -1,7 +1,5 @@
 """Tracks which migrations have been applied to a stored state."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from paxos_ray.durable.data.deployment_fields import Deployment, Migration, active_in

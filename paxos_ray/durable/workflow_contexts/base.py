@@ -1,7 +1,5 @@
 """The base class for workflow and step contexts."""
 
-from __future__ import annotations
-
 from paxos_ray.client.home import IslandId
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.protocol import ActorName

@@ -5,8 +5,6 @@ applied once per attempt. Attempts are compared when they end, because calls may
 Only hashes of the arguments are kept.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress

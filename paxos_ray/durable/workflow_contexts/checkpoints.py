@@ -6,8 +6,6 @@ equals an earlier one would reuse its idempotency key. Without the output count,
 be told which part of the earlier output is still valid.
 """
 
-from __future__ import annotations
-
 import pickle
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple

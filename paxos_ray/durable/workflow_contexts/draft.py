@@ -5,8 +5,6 @@ read it by then, so it cannot be deleted. Instead, a *replacement* tells them to
 output and gives them other values in its place. `workflows.activation.drafts` applies it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.core.errors import InvalidArgument

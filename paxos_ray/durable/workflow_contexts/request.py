@@ -4,8 +4,6 @@ A request holds only data and finds its run through the calling context. A workf
 keep one in an attribute, which live queries copy by pickling.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ the seed in the first entry. Messages and output go to the run's `Execution`, wh
 only if they are not already in the journal.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import Executor

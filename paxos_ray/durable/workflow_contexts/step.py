@@ -12,8 +12,6 @@ On a full island, output and writes are buffered in the process instead of faili
 outcome waits for both (rule "steps wait for room").
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -10,8 +10,6 @@ Hosts use them to detect actors that wait for each other, and to make an undo wa
 work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress

@@ -7,14 +7,12 @@ passes it to the run's `Execution`, which does the rest.
 A new step option needs a keyword in `StepCaller.options` and a field in `StepOptions`.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from types import FrameType, FunctionType
-from typing import Any, Final, ParamSpec, TypeVar, overload
+from typing import Any, Final, overload
 
 from paxos_ray.durable.code.code_reader import remote_name
 from paxos_ray.durable.collections.base import DurableCollection
@@ -38,19 +36,17 @@ from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
 from paxos_ray.wire.errors import InvalidArgument
 
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
-P = ParamSpec("P")
-R = TypeVar("R")
-
 _MAX_NAME_LENGTH: Final = 80
 _MAX_LABEL_LENGTH: Final = 100
 
 
 @overload
-def workflow(method: F) -> F: ...
+def workflow[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F: ...
 @overload
-def workflow(*, pinned: bool = ..., on_failure: str | None = ...) -> Callable[[F], F]: ...
-def workflow(
+def workflow[F: Callable[..., Coroutine[Any, Any, Any]]](
+    *, pinned: bool = ..., on_failure: str | None = ...
+) -> Callable[[F], F]: ...
+def workflow[F: Callable[..., Coroutine[Any, Any, Any]]](
     method: F | None = None, *, pinned: bool = False, on_failure: str | None = None
 ) -> F | Callable[[F], F]:
     """Mark an `async` method of a durable actor as a workflow.
@@ -306,11 +302,11 @@ class StepCaller:
         return StepCaller, (self._options,)
 
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, R]: ...
     @overload
-    def __call__(
+    def __call__[**P, R](
         self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, R]: ...
     def __call__(self, function: Any, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:

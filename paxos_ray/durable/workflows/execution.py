@@ -17,8 +17,6 @@ progress, and `StepAttempts` while they run. `Inbox` buffers signals. Rule names
 order" refer to the list in this package's docstring.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

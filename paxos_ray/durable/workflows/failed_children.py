@@ -5,8 +5,6 @@ later attempt tries the work again only if this attempt failed with the error an
 in response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial

@@ -6,8 +6,6 @@ therefore hashed by sequence number instead of by address.
 
 # ruff: noqa: SLF001, D102 - implementing asyncio's interface requires its internals
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterator

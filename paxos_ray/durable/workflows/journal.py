@@ -1,7 +1,5 @@
 """A run's journal entries and output rows, both stored as pickled plain tuples."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Self

@@ -6,8 +6,6 @@ thread can run it until all its tasks are blocked.
 
 # ruff: noqa: SLF001, D102 - implementing asyncio's interface requires its internals
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import sys
@@ -132,7 +130,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
                 if not handle.cancelled():
                     try:
                         handle._run()
-                    except (SystemExit, KeyboardInterrupt):
+                    except SystemExit, KeyboardInterrupt:
                         pass  # already stored as the task's exception
         finally:
             workflow_threads.discard(get_ident())

@@ -1,7 +1,5 @@
 """Moves runs to the current code for `Actors.move_runs`. Hosts check compatibility."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import islice

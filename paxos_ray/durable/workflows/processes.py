@@ -1,7 +1,5 @@
 """The processes that executed a run, as recorded in its journal."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Self
 
 from paxos_ray.durable.workflows.journal import PackedProcess

@@ -9,8 +9,6 @@ that awaits.
 Stored actor state and journals contain pickles of these classes, so they must stay in this module.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 from collections import deque
@@ -19,7 +17,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import ContextVar
 from sys import maxsize
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
@@ -51,7 +49,6 @@ from paxos_ray.machines.values.checks import Duration, integer
 if TYPE_CHECKING:
     from paxos_ray.durable.workflows.client.asking import Asking
 
-R = TypeVar("R")
 
 ASK_TIMEOUT_S: Final = 60.0
 """Unlike `TIMEOUT_S`, this default also applies in steps."""
@@ -63,7 +60,7 @@ log = logging.getLogger("paxos_ray")
 _pickled_ids: ContextVar[set[str] | None] = ContextVar("paxos_ray pickled runs", default=None)
 
 
-class Run(Identified, Generic[R]):
+class Run[R](Identified):
     """A handle for awaiting, monitoring and controlling one invocation of a workflow.
 
     Get a handle from `method.start(…)` or `Actors.run`. You can pass it to any process and store it

@@ -1,7 +1,5 @@
 """Validates and sends a request to start a run, from a program, method or step."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from contextlib import suppress

@@ -12,8 +12,6 @@ That process and the host each have an `Attempt` for it, and they communicate th
 The functions at the end build journal entries for attempts that fail or finish late.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copyreg
 from collections.abc import Callable, Mapping, Sequence

@@ -1,8 +1,6 @@
 """`Stored`, a step result that is passed by reference."""
 
-from __future__ import annotations
-
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
@@ -16,10 +14,8 @@ from paxos_ray.machines.values.checks import Duration
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import ValueLost
 
-T_co = TypeVar("T_co", covariant=True)
 
-
-class Stored(Identified, Generic[T_co]):
+class Stored[T](Identified):
     """A reference to the result of a step with `by_reference=True`.
 
     The reference is small, so a replay does not read the value.
@@ -69,7 +65,7 @@ class Stored(Identified, Generic[T_co]):
         """The digest of the value's bytes, in hex."""
         return digest_in(self._key)
 
-    def get(self, *, timeout_s: Duration | None = None) -> T_co:
+    def get(self, *, timeout_s: Duration | None = None) -> T:
         """Fetch the value.
 
         This method blocks. Use `asyncio.to_thread` in a coroutine, and `await step(stored.get)` in

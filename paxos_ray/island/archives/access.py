@@ -3,8 +3,6 @@
 Only the node check requires Ray.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import uuid

@@ -4,8 +4,6 @@ This module talks only to the citizens, because the coordinator may be hung and 
 final flush.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

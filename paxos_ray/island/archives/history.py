@@ -7,8 +7,6 @@ wrote them. The files are current if they got at least as far in the archive's l
 archive did.
 """
 
-from __future__ import annotations
-
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import next_epoch
 from paxos_ray.storage.archives.layout import files, folders, spans_in

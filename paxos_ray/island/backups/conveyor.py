@@ -3,8 +3,6 @@
 Used for state that includes state file rows. Only a few pieces are in Ray's object store at a time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress

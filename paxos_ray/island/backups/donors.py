@@ -1,7 +1,5 @@
 """Gets a copy of an island's state from one of its citizens on Ray."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ ones. An encrypted backup cannot recognize the earlier files, so it replaces the
 copies the values from the survivors to the new island.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

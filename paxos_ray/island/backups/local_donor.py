@@ -3,13 +3,11 @@
 Pieces are plain bytes. A large snapshot is fetched while it is still being written.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
 from paxos_ray.citizen.snapshots.erasures import await_erasures
@@ -25,8 +23,6 @@ from paxos_ray.storage.state_copy import CopyPart, CopyPosition, part_of
 from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.large_values import by_content
 from paxos_ray.wire.requests import FetchSnapshot, FetchStreamed, ReadRows, Request, RowsAnswer
-
-A = TypeVar("A")
 
 _POLL_INTERVAL_S = 0.005
 
@@ -75,10 +71,10 @@ class LocalDonor:
     def _read_rows(self, position: CopyPosition) -> Future[RowsAnswer]:
         return self._send(ReadRows(position=(*position,), with_references=True, streamed=True))
 
-    def _request(self, request: Request[A]) -> A:
+    def _request[A](self, request: Request[A]) -> A:
         return _result(self._send(request))
 
-    def _send(self, request: Request[A]) -> Future[A]:
+    def _send[A](self, request: Request[A]) -> Future[A]:
         self._client.check()
         # Send from another thread, so that Ctrl-C cannot interrupt the state copy.
         answer: Future[A] = Future()
@@ -87,7 +83,7 @@ class LocalDonor:
         return answer
 
 
-def _result(answer: Future[A]) -> A:
+def _result[A](answer: Future[A]) -> A:
     try:
         return answer.result()
     except LookupError:

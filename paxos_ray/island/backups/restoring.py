@@ -6,8 +6,6 @@ possibly the citizen and its file. None of these contains an acknowledged write,
 replaces them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import warnings

@@ -1,7 +1,5 @@
 """Reads state from a backup or archive for a restored island's first citizen."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The state copy that a citizen sends, either on Ray or on an embedded island."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, Protocol

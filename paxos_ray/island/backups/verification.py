@@ -1,7 +1,5 @@
 """`verify`: checks a backup or an archive, and reports what it can restore."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Writes a backup of a running island. `saved_state` reads it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack

@@ -6,10 +6,8 @@ because the log accepts only plain values. A change's keyword-only arguments bec
 (see `method_spec`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar, cast
+from typing import Any, Concatenate, Final, cast
 
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.store import ActorStore
@@ -18,13 +16,9 @@ from paxos_ray.machines.operations import REGISTRY, Operation, qualified, split_
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.paged_snapshot import Fields
 
-P = ParamSpec("P")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-
-Store: TypeAlias = ActorStore
-QueryMethod: TypeAlias = Callable[Concatenate[Store, P], T]
-ChangeMethod: TypeAlias = Callable[Concatenate[Store, Context, P], T]
+Store = ActorStore
+type QueryMethod[**P, T] = Callable[Concatenate[Store, P], T]
+type ChangeMethod[**P, T] = Callable[Concatenate[Store, Context, P], T]
 
 _QUERIES: Final = {name: qualified(Store.kind, name) for name in Store.queries}
 _CHANGES: Final = {name: qualified(Store.kind, name) for name in Store.changes}
@@ -36,7 +30,7 @@ _ENVELOPES: Final = frozenset(
 )
 
 
-class StoreCall(tuple[str, str, Fields], Generic[T_co]):
+class StoreCall[T](tuple[str, str, Fields]):
     """An `Operation` annotated with its result type.
 
     This class and its subclasses are only for type checking. The values are plain tuples.
@@ -45,13 +39,13 @@ class StoreCall(tuple[str, str, Fields], Generic[T_co]):
     __slots__ = ()
 
 
-class Query(StoreCall[T_co]):
+class Query[T](StoreCall[T]):
     """A call that only reads the store."""
 
     __slots__ = ()
 
 
-class Change(StoreCall[T_co]):
+class Change[T](StoreCall[T]):
     """A store call that goes through the log."""
 
     __slots__ = ()
@@ -61,7 +55,7 @@ ALL_SUMMARIES: Final = cast("Query[dict[str, Summary]]", (REGISTRY, "actors", ()
 """A query for the summaries of all stores on an island, by group name."""
 
 
-def query_of(
+def query_of[**P, T](
     group: str, method: QueryMethod[P, T], /, *args: P.args, **kwargs: P.kwargs
 ) -> Query[T]:
     """Build a query that calls a method on a group's store."""
@@ -70,7 +64,7 @@ def query_of(
     return group, _QUERIES[name], arguments  # type: ignore[return-value]
 
 
-def change_of(
+def change_of[**P, T](
     group: str, method: ChangeMethod[P, T], /, *args: P.args, **kwargs: P.kwargs
 ) -> Change[T]:
     """Build a change that calls a method on a group's store."""
@@ -142,7 +136,9 @@ class StoreReader:
         self._group = group
         self._answer = answer
 
-    def __call__(self, method: QueryMethod[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def __call__[**P, T](
+        self, method: QueryMethod[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Call a query method on the store and return its result."""
         answer: T = self._answer(query_of(self._group, method, *args, **kwargs))
         return answer
@@ -157,7 +153,9 @@ class AsyncStoreReader:
         self._group = group
         self._answer = answer
 
-    async def __call__(self, method: QueryMethod[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def __call__[**P, T](
+        self, method: QueryMethod[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Call a query method on the store and return its result."""
         answer: T = await self._answer(query_of(self._group, method, *args, **kwargs))
         return answer

@@ -1,7 +1,5 @@
 """Tracks the keys or runs that each holder retains. See `schema.holders`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any, Final

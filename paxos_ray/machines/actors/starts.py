@@ -4,8 +4,6 @@ Such an operation may have an idempotency key. One that was waiting in an old st
 old form, which wraps the start or message in envelopes (see `old_forms`).
 """
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from paxos_ray.machines.actors.calls import Change, Store, enclosed_in, wire_name

@@ -6,8 +6,6 @@ err on the side of not sharing. They cover the class's own code, but not functio
 later, such as `migrate`.
 """
 
-from __future__ import annotations
-
 import sys
 from enum import Enum
 from types import (

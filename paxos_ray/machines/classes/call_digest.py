@@ -9,8 +9,6 @@ releases stored, and a digest of the content. Two calls are the same if either h
 `is_same_call`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from inspect import Parameter

@@ -3,8 +3,6 @@
 Records are tuples of plain values, in a format that every release since 0.1.0 can read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

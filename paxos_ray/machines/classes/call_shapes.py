@@ -3,8 +3,6 @@
 This lets a sender that does not have the code reject a message that could never be handled.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from functools import lru_cache
@@ -12,6 +10,7 @@ from inspect import Parameter
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.paged_snapshot import Fields
 
 
@@ -47,7 +46,7 @@ def _shape_of(function: FunctionType) -> CallShape:
     bare.__kwdefaults__ = function.__kwdefaults__
     parameters = (
         tuple(ParameterShape(each.name, int(each.kind), each.default is not Parameter.empty))
-        for each in inspect.signature(bare).parameters.values()
+        for each in signature_of(bare).parameters.values()
     )
     return CallShape(tuple(parameters), is_generator(function))
 

@@ -14,8 +14,6 @@ An even larger object can run in its own process. Its checkpoint and journal sta
 wait for that process to respond.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -12,8 +12,6 @@ they are part of one object's state. Replicas share nothing, because they may ru
 threads.
 """
 
-from __future__ import annotations
-
 from weakref import WeakValueDictionary
 
 from paxos_ray.machines.classes.deployed_class import DeployedClass

@@ -3,8 +3,6 @@
 See `constant_guard`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from enum import Enum

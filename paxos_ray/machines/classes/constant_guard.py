@@ -12,8 +12,6 @@ keys, up to 25 µs. Larger constants are compared only by length, although `paxo
 compares everything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

@@ -13,21 +13,16 @@ class Inventory:
 ```
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable
 from inspect import Parameter
 from types import FunctionType
-from typing import Any, NamedTuple, TypeVar, overload
+from typing import Any, NamedTuple, overload
 
 from paxos_ray.machines.errors import InvalidClass, UnknownMethod
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import native
 from paxos_ray.released_names import keep_names
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
 ARGUMENT_BYTES = 1 << 20
 """The default size limit for a call's pickled arguments."""
@@ -58,12 +53,12 @@ class ClassOptions(NamedTuple):
 
 
 @overload
-def replicated(cls: type[T], /) -> type[T]: ...
+def replicated[T](cls: type[T], /) -> type[T]: ...
 @overload
-def replicated(
+def replicated[T](
     *, argument_bytes: int = ..., checks_first: bool = ...
 ) -> Callable[[type[T]], type[T]]: ...
-def replicated(
+def replicated[T](
     cls: type[T] | None = None,
     /,
     *,
@@ -162,10 +157,10 @@ def replicated(
 
 
 @overload
-def query(method: F) -> F: ...
+def query[F: Callable[..., Any]](method: F) -> F: ...
 @overload
-def query(*, waits: bool = ..., live: bool = ...) -> Callable[[F], F]: ...
-def query(
+def query[F: Callable[..., Any]](*, waits: bool = ..., live: bool = ...) -> Callable[[F], F]: ...
+def query[F: Callable[..., Any]](
     method: F | None = None, *, waits: bool = True, live: bool = False
 ) -> F | Callable[[F], F]:
     """Mark a method as read-only, so that calls to it bypass the log.
@@ -239,7 +234,7 @@ def query(
     return mark if method is None else mark(method)
 
 
-def shrinks(method: F) -> F:
+def shrinks[F: Callable[..., Any]](method: F) -> F:
     """Mark a method of a replicated class as one that deletes data or adds none.
 
     The method can be called while the island is full, when other methods raise `IslandFull`. The

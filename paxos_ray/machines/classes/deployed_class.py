@@ -1,7 +1,5 @@
 """How programs send the class of a deployed object, and how citizens load it."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator

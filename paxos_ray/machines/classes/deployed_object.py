@@ -5,8 +5,6 @@ process. It uses the object's `checkpoints` to roll back failed calls (see `undo
 class may be shared with other objects (see `class_cache`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, MutableSequence
 from functools import partial
 from typing import Any
@@ -17,7 +15,7 @@ from paxos_ray.machines.classes.checkpoints import Checkpoints, ObjectState
 from paxos_ray.machines.classes.class_cache import ClassCache
 from paxos_ray.machines.classes.decorators import is_shrinking
 from paxos_ray.machines.classes.deployed_class import DeployedClass
-from paxos_ray.machines.classes.recorded_failures import Failures, R
+from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.recursion import retry_on_recursion_error
 from paxos_ray.machines.classes.results import Refused, failure_of, report_error
 from paxos_ray.machines.classes.runners import LocalRunner, ProcessRunner
@@ -191,7 +189,9 @@ class DeployedObject:
         why = "could not be restored after a failed call: retire the object, and deploy it anew"
         return CannotSnapshot(f"the state of {self.name!r} {why}")
 
-    def _recorded(self, method: str, context: Context, call: Callable[[], R]) -> R | Reply:
+    def _recorded[R: Reply | None](
+        self, method: str, context: Context, call: Callable[[], R]
+    ) -> R | Reply:
         """See `Failures.run`."""
         if self.failures is None:
             return call()
@@ -387,7 +387,7 @@ class DeployedObject:
             code = classes.load(fingerprint, packed, guarded=bool(snapshot.get("guarded", False)))
             deployed = cls(name, code, host)
             deployed._restore(snapshot)
-        except (MemoryError, KeyboardInterrupt):
+        except MemoryError, KeyboardInterrupt:
             raise
         except BaseException as error:
             why = f"the object {name!r} cannot be restored: {format_error(error)}"

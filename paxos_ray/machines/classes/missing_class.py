@@ -4,8 +4,6 @@ This can happen when an island is restored from storage. Such objects keep their
 calls until a program redeploys their class.
 """
 
-from __future__ import annotations
-
 from typing import Any, NoReturn
 
 from paxos_ray.core.position import Position

@@ -5,10 +5,8 @@ restart. Citizens and archives therefore record which calls to user code failed 
 During replay, those calls fail again without running, and all others must succeed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.replies import ERROR, RAISED, Reply, Status
@@ -24,8 +22,6 @@ FailuresByEntry = dict[tuple[Position, int], FailedCalls]
 
 _MISSING_MODULE = ("ImportError", "ModuleNotFoundError")
 
-R = TypeVar("R", bound=Reply | None)
-
 
 class Failures:
     """Tracks the failed calls of the entry being applied.
@@ -39,7 +35,9 @@ class Failures:
         self.now: FailedCalls = {}
         self.before: FailedCalls = {}
 
-    def run(self, key: Key, call: Callable[[], R], undone: bool = True) -> R | Reply:
+    def run[R: Reply | None](
+        self, key: Key, call: Callable[[], R], undone: bool = True
+    ) -> R | Reply:
         """Return the reply from `call`, or the recorded reply if it originally failed.
 
         If `undone` is false, a call that raised is run again, because it may have modified its

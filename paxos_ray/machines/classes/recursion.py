@@ -5,17 +5,12 @@ from the log or a journal. A call that overflows the stack is therefore retried 
 with more headroom than any citizen has. Only the result of that retry counts.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from paxos_ray.fork_safety import module_lock
-
-_T = TypeVar("_T")
 
 _EXTRA_FRAMES = 200
 """How many frames a new stack gets beyond its caller's limit.
@@ -42,7 +37,7 @@ def ran_out_of_stack(error: BaseException) -> bool:
     return False
 
 
-def on_larger_stack(work: Callable[[], _T]) -> _T:
+def on_larger_stack[T](work: Callable[[], T]) -> T:
     """Run `work` on a new stack and return its result. Nested calls get more headroom."""
     with _limits_lock:
         if not _limits:
@@ -52,7 +47,7 @@ def on_larger_stack(work: Callable[[], _T]) -> _T:
         sys.setrecursionlimit(max(_limits))
     try:
         # An executor would reject the work once the main thread has exited.
-        outcome = Future[_T]()
+        outcome = Future[T]()
         thread = threading.Thread(
             target=_run, args=(work, limit, outcome), name="larger stack", daemon=True
         )
@@ -70,7 +65,7 @@ def on_larger_stack(work: Callable[[], _T]) -> _T:
                 _limits.clear()
 
 
-def _run(work: Callable[[], _T], limit: int, outcome: Future[_T]) -> None:
+def _run[T](work: Callable[[], T], limit: int, outcome: Future[T]) -> None:
     _this_thread.limit = limit
     try:
         outcome.set_result(work())
@@ -79,7 +74,7 @@ def _run(work: Callable[[], _T], limit: int, outcome: Future[_T]) -> None:
         del outcome  # the error's traceback references this frame
 
 
-def retry_on_recursion_error(work: Callable[[], _T]) -> _T:
+def retry_on_recursion_error[T](work: Callable[[], T]) -> T:
     """Return the result of `work`, retrying on a larger stack if it overflows this one."""
     try:
         return work()

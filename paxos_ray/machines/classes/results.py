@@ -1,7 +1,5 @@
 """Converts a user method's result or exception to a reply, and back again for the caller."""
 
-from __future__ import annotations
-
 import logging
 import pickle
 import traceback

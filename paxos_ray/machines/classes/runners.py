@@ -7,8 +7,6 @@ is retried on a larger one (see `recursion`), because the remaining stack depth 
 citizens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ Handles use this to reject calls from those threads, and citizens use it to repo
 hang.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from threading import get_ident

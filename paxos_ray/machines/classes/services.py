@@ -4,8 +4,6 @@ They affect where and when work is done, but never its result. Without them, as 
 object does all its work in the calling thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol

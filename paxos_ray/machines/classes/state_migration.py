@@ -5,11 +5,8 @@ class that the object's class does not refer to is stored alongside the state. A
 therefore take over the state even if the old one was compiled by a different Python version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from inspect import signature
 from typing import Any
 
 from paxos_ray.machines.classes.checkpoints import ObjectState
@@ -18,6 +15,7 @@ from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.timers import TimerOrder, Timers
 from paxos_ray.machines.errors import ClassNeeded, InvalidClass, format_error
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.by_value import Classes, Key, makes_code, pack, unpack
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher, Mismatch
 from paxos_ray.machines.pickling.layouts import layouts_in
@@ -271,7 +269,7 @@ def _signature_mismatch(
 ) -> str:
     """Explain why the new version of a method cannot take `args`, or return "" if it can."""
     try:
-        signature(new.functions[method]).bind(None, *args)
+        signature_of(new.functions[method]).bind(None, *args)
     except TypeError as error:
         return str(error)
     before = old.about.get("parameters", {}).get(method, [])[: len(args)]

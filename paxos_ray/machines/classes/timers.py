@@ -6,10 +6,7 @@ They use log time, which does not advance while the island is down.
 `replica.scheduling` tracks which object is due next, and `DeployedObject.tick` fires its timer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from inspect import signature
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.classes.decorators import unknown_method
@@ -17,6 +14,7 @@ from paxos_ray.machines.classes.deployed_class import DeployedClass
 from paxos_ray.machines.errors import InvalidArguments, UnknownMethod, format_error
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.paging.weighing import Weighing
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.by_value import Catalogue, pack
 from paxos_ray.machines.standard.schedule import Schedule
 from paxos_ray.machines.values.paged_snapshot import Frozen
@@ -79,7 +77,7 @@ class TimerOrders:
                 f"{code.name}.{method} is a query: a timer calls methods that may change the object"
             )
         try:
-            signature(code.functions[method]).bind(None, *arguments)
+            signature_of(code.functions[method]).bind(None, *arguments)
         except TypeError as error:
             raise InvalidArguments(f"a timer for {code.name}.{method}: {error}") from None
         # Pickle size depends on which values are shared, which may differ between citizens.

@@ -5,15 +5,11 @@ checkpoint and replays the journal. An object's own process instead reverts to a
 itself (see `paxos_ray.citizen.object_process.savepoints`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from functools import partial
 from hashlib import blake2b
-from typing import NamedTuple
-
-from typing_extensions import override
+from typing import NamedTuple, override
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.classes.call_records import CallRecord

@@ -3,8 +3,6 @@
 `state_migration` transfers the state.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import nullcontext, suppress
 from io import BytesIO

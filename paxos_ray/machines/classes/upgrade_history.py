@@ -1,7 +1,5 @@
 """An object's past classes and migrations, recorded since `Feature.UPGRADE_HISTORY`."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from paxos_ray.machines.values.paged_snapshot import Fields

@@ -4,8 +4,6 @@ Python frees millions of objects in one go, blocking all other threads. A proces
 that pause hands the objects to a background thread, which frees them piece by piece.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

@@ -8,14 +8,12 @@ either cheap or incremental:
 * Pickling, computing digests and freeing memory proceed one page at a time.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from operator import attrgetter, itemgetter, lt
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from paxos_ray.machines.paging.deferred_free import release
 from paxos_ray.machines.paging.weighing import Weighing, weighing
@@ -36,11 +34,7 @@ class Ordered(Protocol):
     def __lt__(self, other: Any, /) -> bool: ...
 
 
-K = TypeVar("K", bound=Ordered)
-V = TypeVar("V")
-
-
-class _Page(Generic[K, V]):
+class _Page[K: Ordered, V]:
     """A sorted run of keys and values. Only a mapping with the same `owner` may modify it."""
 
     __slots__ = ("keys", "owner", "sum", "values", "weight")
@@ -54,7 +48,7 @@ class _Page(Generic[K, V]):
         self.weight: int | None = None  # see `Pages.weighing`
 
 
-class Pages(Generic[K, V]):
+class Pages[K: Ordered, V]:
     """A sorted copy-on-write mapping. Keys must be comparable and immutable."""
 
     __slots__ = ("_last_hit", "_last_keys", "_owner", "_pages", "_size", "_sizes")

@@ -5,8 +5,6 @@ may change between releases. Values of the same type are weighed together, which
 inside the interpreter's built-ins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Sequence
 from itertools import chain, islice
 from typing import Any, Final

@@ -1,32 +1,21 @@
-"""Helpers for annotations, which Python 3.14 and later evaluate lazily."""
-
-from __future__ import annotations
+"""Helpers for annotations, which Python evaluates lazily."""
 
 import inspect
-import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from functools import lru_cache, partial
 from types import FunctionType
 from typing import Any, ForwardRef
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    _get_annotations = partial(inspect.get_annotations, format=Format.FORWARDREF)
-    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-else:
-    _get_annotations = inspect.get_annotations
-    _signature = inspect.signature
-
 
 def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
     """Return a class's or function's annotations. Undefined names become a `ForwardRef`."""
-    return _get_annotations(owner)
+    return get_annotations(owner, format=Format.FORWARDREF)
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Return `inspect.signature(function)`, allowing undefined names in annotations."""
-    return _signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)  # noqa: TID251
 
 
 cached_signature = lru_cache(maxsize=1024)(signature_of)

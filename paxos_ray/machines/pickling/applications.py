@@ -4,8 +4,6 @@ Pickles refer to an application's classes and functions by name, and contain nei
 their globals.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys

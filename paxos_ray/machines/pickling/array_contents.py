@@ -5,8 +5,6 @@ value is sliced and chunked. This module does not import those libraries. Stored
 what these functions return.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from ctypes import c_char

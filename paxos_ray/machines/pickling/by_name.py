@@ -4,8 +4,6 @@ Each version of the application therefore loads its own definitions. `by_value` 
 classes.
 """
 
-from __future__ import annotations
-
 import marshal
 import sys
 from collections.abc import Callable

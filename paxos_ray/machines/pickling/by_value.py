@@ -11,8 +11,6 @@ resolves to a single class, wherever the values come from:
 Applications deployed from source are the exception: only `outlines` of their classes are pickled.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import gc
@@ -34,11 +32,7 @@ import cloudpickle
 
 from paxos_ray.fork_safety import module_lock, temporary_change
 from paxos_ray.machines.pickling import by_name
-from paxos_ray.machines.pickling.annotations import (
-    holds_scope,
-    reduce_reference,
-    with_evaluated_annotations,
-)
+from paxos_ray.machines.pickling.annotated_values import reduce_annotated
 from paxos_ray.machines.pickling.applications import (
     VERSION_PACKAGE,
     Application,
@@ -62,12 +56,6 @@ from paxos_ray.machines.pickling.outlines import (
     is_outline,
     is_stand_in,
     outline_of,
-)
-from paxos_ray.machines.pickling.pydantic_scopes import (
-    MODEL_SCOPE,
-    VALIDATED_CALL,
-    reduce_model,
-    reduce_validated_call,
 )
 from paxos_ray.machines.pickling.user_modules import (
     MAIN_MODULES,
@@ -436,29 +424,9 @@ def _plain_packer_of(pickling: Any) -> Any:
     class PlainPacker(pickling.Pickler):  # type: ignore[misc]
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`."""
-            return _reduce_annotated(super().reducer_override, value)
+            return reduce_annotated(super().reducer_override, value)
 
     return PlainPacker
-
-
-def _reduce_annotated(reduce: Callable[[Any], Any], value: Any) -> Any:
-    """Call cloudpickle's `reduce`, omitting the scopes captured for annotations.
-
-    Both Python 3.14 and pydantic capture such scopes. Annotations may contain undefined names.
-    """
-    if holds_scope(value):
-        return reduce_reference(value)
-    kind = type(value)
-    if issubclass(kind, type) and MODEL_SCOPE in value.__dict__:
-        return reduce_model(reduce, value)
-    if kind.__name__ == VALIDATED_CALL:
-        return reduce_validated_call(value)
-    try:
-        return reduce(value)
-    except NameError:
-        if kind is not FunctionType:
-            raise
-        return reduce(with_evaluated_annotations(value))
 
 
 def code_in_pickles(value: Any, known: Catalogue | None) -> bytes:
@@ -559,7 +527,7 @@ def _packer_of(pickling: Any) -> Any:
             elif type(value) in by_name.KINDS and (application := _application_for(value, known)):
                 if reduced := _reduce_in(application, value):
                     return reduced
-            reduced = _reduce_annotated(super().reducer_override, value)
+            reduced = reduce_annotated(super().reducer_override, value)
             if reduced is NotImplemented and type(value) is FunctionType:
                 return by_name.reduce_during_import(value)
             return reduced
@@ -594,7 +562,7 @@ def _class_packer_of(pickling: Any) -> Any:
                     return make, tuple(
                         value.co_filename if arg == _NO_FILE else arg for arg in args
                     )
-            return reduce_cached(value) or _reduce_annotated(super().reducer_override, value)
+            return reduce_cached(value) or reduce_annotated(super().reducer_override, value)
 
     return ClassPacker
 
@@ -610,12 +578,12 @@ def reduce_cached(value: Any) -> tuple[Any, ...] | None:
     return None
 
 
-def count_arguments(count: itertools.count[Any]) -> tuple[Any, ...]:
+def count_arguments(count: Iterator[Any]) -> tuple[Any, ...]:
     """Return the arguments to recreate an `itertools.count`: `(7,)`, or `(7, 2)` with a step."""
     numbers: tuple[Any, ...]
     try:
         numbers = ast.literal_eval(f"{str(count).removeprefix('count')[:-1]},)")
-    except (SyntaxError, ValueError):  # it counts in fractions, for example
+    except SyntaxError, ValueError:  # it counts in fractions, for example
         numbers = tuple(part for part in gc.get_referents(count) if part is not itertools.count)
     return numbers
 

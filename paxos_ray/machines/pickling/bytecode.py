@@ -1,7 +1,5 @@
 """Finds the names that a function's code uses, imports and assigns to."""
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Iterator
 from contextlib import suppress

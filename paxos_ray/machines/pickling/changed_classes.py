@@ -4,8 +4,6 @@ Pickle stores enum members by value. It stores the fields of a `NamedTuple` or a
 with slots by position. This module matches fields and members by name instead.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import pickle
 import sys

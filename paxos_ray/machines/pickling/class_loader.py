@@ -1,7 +1,5 @@
 """Loads classes from the pickles that `by_value.pack_class` writes."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from io import BytesIO

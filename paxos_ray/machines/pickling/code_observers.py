@@ -1,7 +1,5 @@
 """Lets a test island see which objects a host's code was copied from."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 By default, pickle would pass the converted value to `__new__`, converting it again on every load.
 """
 
-from __future__ import annotations
-
 import copyreg
 from enum import Enum
 from functools import lru_cache

@@ -5,8 +5,6 @@ the library to read from the database. This module imports none of these librari
 exists, its library is already loaded.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection
 from copy import deepcopy

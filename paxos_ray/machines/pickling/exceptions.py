@@ -6,8 +6,6 @@ caller without running its constructor. The result is an instance of both the or
 `OperationFailed`, which programs written for earlier versions expect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

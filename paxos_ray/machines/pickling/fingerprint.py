@@ -5,8 +5,6 @@ fill up as the class is used. Fingerprints exclude this data. A class with none 
 `examine_class` digest, which is the fingerprint that release 0.3 stored.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping

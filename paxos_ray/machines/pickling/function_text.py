@@ -1,6 +1,5 @@
 """Stores functions as source text, which unlike bytecode works on any Python version."""
 
-from __future__ import annotations
 import __future__
 
 import ast

@@ -1,7 +1,5 @@
 """Finds fields declared with `repr=False`, which reports of stored values never print."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from io import BytesIO

@@ -5,8 +5,6 @@ Cloudpickle gives a module and its functions separate copies of the module's glo
 only the standard library to do so, which lets hosts on earlier releases read the pickles.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from enum import EnumType

@@ -5,8 +5,6 @@ may still use those objects, so only copies are modified. The client libraries a
 their class names and are never imported.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ A layout can also be read from a pickled class. Doing so runs none of the class'
 for classes compiled by another Python version.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import ChainMap, Counter
 from collections.abc import Mapping

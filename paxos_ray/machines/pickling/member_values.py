@@ -5,8 +5,6 @@ is enough to find the member that a pickled value belonged to. A value without a
 to pickle's usual lookup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final

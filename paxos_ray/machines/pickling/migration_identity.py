@@ -1,7 +1,5 @@
 """Identifies migrations by their names and their own code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from inspect import unwrap

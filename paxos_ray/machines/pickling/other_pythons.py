@@ -4,8 +4,6 @@ Running another version's bytecode can crash a process. While `other_pythons` is
 process therefore sends code as `by_name.reduce_code` does, and rejects bytecode that it receives.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ versions of the class use the outline to match their fields. A program that does
 builds a stand-in from it.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections import namedtuple

@@ -5,8 +5,6 @@ before pydantic 2.10, its module's variables. A `validate_call` function capture
 variables are no longer needed once the validators are built.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Measures a method's result identically on every citizen, unlike its pickle's length."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.pickling.structural_digest import StructureReader, read_with

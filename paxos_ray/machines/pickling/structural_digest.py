@@ -11,8 +11,6 @@ from one shared string, and set order varies between processes. The rules are:
 * Other objects are identified by the parts that `pickle` reduces them to.
 """
 
-from __future__ import annotations
-
 import copyreg
 import struct
 import sys
@@ -31,14 +29,12 @@ from types import (
     ModuleType,
     WrapperDescriptorType,
 )
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.machines.pickling.array_contents import tensor_content
 from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.released_names import digest_name
-
-R = TypeVar("R", bound="StructureReader")
 
 DIGEST_BYTES = 16
 """The size of a digest, in bytes."""
@@ -58,7 +54,7 @@ def structural_digest(value: Any) -> bytes:
     return _digest(read_with(StructureReader, value)[1])
 
 
-def read_with(kind: type[R], value: Any) -> tuple[R, bytes]:
+def read_with[R: StructureReader](kind: type[R], value: Any) -> tuple[R, bytes]:
     """Encode a value with a new reader of this kind and return the reader and the encoding.
 
     Raises the same errors as `structural_digest`.

@@ -1,7 +1,5 @@
 """Distinguishes user modules, pickled by value, from installed ones, pickled by name."""
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 from collections.abc import Iterator
@@ -105,7 +103,7 @@ def _is_user_module(module: str, file: str | None = None) -> bool:
     if file is None:
         try:
             spec = find_spec(top)
-        except (ImportError, ValueError, AttributeError):
+        except ImportError, ValueError, AttributeError:
             spec = None
         if spec is None:
             return True

@@ -1,7 +1,5 @@
 """Erases the actor data that is kept outside its store (see `erasure_methods`)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 
@@ -56,6 +54,6 @@ def erase_outside(
 def _is_for(group: str, actor: str, message: Operation) -> bool:
     try:
         name, method, (key, *_) = unwrapped(message)
-    except (TypeError, ValueError):  # it has no arguments, or is malformed
+    except TypeError, ValueError:  # it has no arguments, or is malformed
         return False
     return name == group and key == actor and (method in _MESSAGES or is_start(message))

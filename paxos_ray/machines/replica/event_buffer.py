@@ -5,8 +5,6 @@ events and reports them as gone. If an object publishes more in one entry than t
 it leaves a *gap* that readers of that object's events cannot cross.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple

@@ -19,8 +19,6 @@
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The kinds of standard objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos_ray.machines.actors.store import ActorStore

@@ -1,7 +1,5 @@
 """The log as its readers see it: the operations and results of each committed entry."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from math import isfinite
@@ -185,7 +183,7 @@ def jsonable(value: Any, depth: int = _MAX_DEPTH) -> Any:
         return [jsonable(item, depth - 1) for item in value]
     try:
         normal = normalized(value)
-    except (TypeError, ValueError):  # a time without a fixed offset, pandas' NaT
+    except TypeError, ValueError:  # a time without a fixed offset, pandas' NaT
         normal = NotImplemented
     if normal is NotImplemented:
         return safe_repr(value)

@@ -4,8 +4,6 @@ A result is copied immediately, then encoded in pieces while the object keeps ch
 receives the query's result in a format that `decode_replies` in earlier releases can also read.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Generator, Sequence

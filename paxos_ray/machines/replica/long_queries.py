@@ -4,8 +4,6 @@ Clients send these separately from other queries, and citizens serve them in ste
 `long_answers`).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.operations import Operation

@@ -4,8 +4,6 @@ A message to a durable actor is only added to its store. A message to any other 
 immediately, like a call without a session, unless it has to wait in `ObjectMessages`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final

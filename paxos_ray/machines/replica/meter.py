@@ -1,7 +1,5 @@
 """Measures the size of a replica's objects for the status and the `quota`."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from heapq import nlargest
 from itertools import islice
@@ -47,7 +45,7 @@ class StateMeter:
         """Stop tracking changes."""
         self._objects.changed = None
 
-    def measuring(self) -> Generator[None, None, None]:
+    def measuring(self) -> Generator[None]:
         """Run one round in short steps. Entries may be applied between steps."""
         # An object with a journal can get a new checkpoint at any time.
         names, has_changed = self._changed | self._journaled, False

@@ -5,8 +5,6 @@ measures its own state and writes a `SetFull` entry whenever its verdict changes
 on, all citizens reject the same calls (see `Context.may_grow`).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """The registry of a replica's objects, which dispatches their calls, hooks and alarms."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Sequence
@@ -114,7 +112,7 @@ class ObjectRegistry:
                 continue
             try:
                 value = machine.apply(method, arguments, context)
-            except (MemoryError, RecursionError):
+            except MemoryError, RecursionError:
                 # These errors are local to this process, so it must stop rather than reply
                 # differently from the others.
                 raise
@@ -245,7 +243,7 @@ class ObjectRegistry:
                 raise island_held()
             if kind in NEED_ROOM:
                 check_quota(context)
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception as error:  # noqa: BLE001 - any error becomes the reply
             context.withdraw()

@@ -1,11 +1,9 @@
 """The replica: all replicated state as of one log position."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
@@ -56,8 +54,6 @@ _VERSIONS = {1: 2, 2: 3}
 A release that does not support the level rejects the snapshot.
 """
 _VERSION = 4
-
-M = TypeVar("M")
 
 
 @formerly_promise
@@ -329,7 +325,7 @@ class Replica:
         reading = Reading(self.applied, self.last_stamp)
         return self._objects.ask(object, method, arguments, reading)
 
-    def standard(self, name: str, kind: type[M]) -> M | None:
+    def standard[M](self, name: str, kind: type[M]) -> M | None:
         """Return the named standard object for read-only use, or None if none has this kind."""
         machine = self._objects.standard(name)
         return machine if isinstance(machine, kind) else None

@@ -5,8 +5,6 @@ later log entry removes a batch. Meanwhile, a *successor* with the same name may
 These are interleaved with the old ones, so they are tracked until the old ones are gone.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from paxos_ray.machines.actors.schema.rows import PRESENT, Number

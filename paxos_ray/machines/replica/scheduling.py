@@ -4,8 +4,6 @@ Before each entry, `ObjectRegistry.tick` takes the due objects from `Alarms` and
 with a context from `HookContexts`. This fires timers and expires leases.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from heapq import heapify, heappop, heappush
 

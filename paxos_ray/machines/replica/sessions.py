@@ -10,8 +10,6 @@
    the entry is applied. Each entry renews its session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 from math import inf
 from typing import Any
@@ -193,7 +191,7 @@ class Sessions:
             for names, columns in thaw(snapshot, _FIELDS):
                 for name, fields in zip(names, zip(*columns, strict=True), strict=True):
                     restored[Position(*name)] = _restored(*fields)
-        except (AttributeError, TypeError, ValueError):
+        except AttributeError, TypeError, ValueError:
             raise InvalidSnapshot("the sessions of the snapshot are malformed") from None
         self._owner = None
         self._open = restored

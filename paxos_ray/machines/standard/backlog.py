@@ -10,8 +10,6 @@ are therefore stored in the last field of each row, which digests skip, and the 
 size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypedDict
 

@@ -1,7 +1,5 @@
 """The replicated barrier: a rendezvous for a number of parties, plus a gate."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 

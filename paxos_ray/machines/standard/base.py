@@ -5,12 +5,10 @@ Qualifying the name prevents calling another kind's method by mistake. For examp
 queues have `put`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from sys import maxsize
-from typing import Any, ClassVar, Self, TypeVar, cast
+from typing import Any, ClassVar, Self, cast
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import InvalidSnapshot, UnknownMethod, island_full
@@ -32,7 +30,6 @@ The rest end before later entries. The limit applies as of `Feature.PAGED_STATE`
 NO_SESSION = (0, 0)
 """The owner of a lease that has outlasted its session. It is no session's name, and never ends."""
 
-T = TypeVar("T")
 
 imported_kinds: dict[str, type[Standard]] = {}
 """The machines that this process has imported, by kind. Only clients may depend on this."""
@@ -135,7 +132,7 @@ class Standard:
         restored = self._blank()
         try:
             restored.load(snapshot)
-        except (AssertionError, AttributeError, LookupError, TypeError, ValueError):
+        except AssertionError, AttributeError, LookupError, TypeError, ValueError:
             raise InvalidSnapshot(f"the snapshot of a {self.kind} is malformed") from None
         for field in self._attributes():
             setattr(self, field, getattr(restored, field))
@@ -256,7 +253,7 @@ def ending_limit(context: Context) -> int | None:
     return MAX_ENDED_PER_ENTRY if context.level >= Feature.PAGED_STATE else None
 
 
-def first(items: Iterable[T], limit: int | None) -> Iterator[T]:
+def first[T](items: Iterable[T], limit: int | None) -> Iterator[T]:
     """Return the first `limit` items, or all items if `limit` is None."""
     return islice(items, None if limit is None else min(limit, maxsize))
 

@@ -3,8 +3,6 @@
 It validates its arguments directly, which is faster than using the tables in `Standard`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.context import Context

@@ -4,8 +4,6 @@ Handles' methods are pickled by value, also into stored state and for other rele
 therefore not keep any of this in their attributes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The replicated election: one leader at a time, elected in request order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.context import Context

@@ -3,8 +3,6 @@
 Each index associates a key with a *mark*: either its expiration stamp or the session that owns it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
 from heapq import merge

@@ -1,7 +1,5 @@
 """Base class for objects with a wait queue and leases: locks, semaphores, elections and queues."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, ClassVar
 

@@ -1,10 +1,8 @@
 """The replicated list: ordered values that are added and removed at either end."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Generic, cast
+from typing import Any, cast
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import OutOfRange, island_full
@@ -14,14 +12,14 @@ from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import Standard, check_quota
 from paxos_ray.machines.standard.method_spec import change, query
-from paxos_ray.machines.values.argument_kinds import INTEGER, PLAIN, SEVERAL, V, maybe
+from paxos_ray.machines.values.argument_kinds import INTEGER, PLAIN, SEVERAL, maybe
 from paxos_ray.machines.values.limits import all_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 from paxos_ray.machines.values.reprs import describe_number
 from paxos_ray.machines.values.sizes import heft_of
 
 
-class List(Standard, Generic[V]):
+class List[V = Any](Standard):
     """Values can be added and removed only at the ends, but replaced anywhere.
 
     This keeps all calls fast, however long the list is. Indices count from 0, or backward from -1.

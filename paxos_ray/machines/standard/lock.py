@@ -1,7 +1,5 @@
 """The replicated lock: exclusive or shared, granted in request order, with fencing tokens."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.context import Context

@@ -1,10 +1,8 @@
 """The replicated map: ordered string keys, versions, expiration in log time and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import Any, Final, Generic, cast
+from typing import Any, Final, cast
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import MANY_EVENTS, Context
@@ -35,7 +33,6 @@ from paxos_ray.machines.values.argument_kinds import (
     POSITIVE,
     TEXT,
     ArgumentKind,
-    V,
     maybe,
 )
 from paxos_ray.machines.values.checks import Duration
@@ -89,7 +86,7 @@ _DELETE_MANY: Final = replace(roles.DELETE, ends=Ends.ANY)
 _TRANSACTION: Final = replace(roles.WRITE, holds_if=_puts_ephemeral, ends=Ends.ANY)
 
 
-class Map(MapEntries, Generic[V]):
+class Map[V = Any](MapEntries):
     """Keys are strings, ordered by code point.
 
     Two values are equal if they have the same type and compare equal in Python: `True` does not

@@ -1,7 +1,5 @@
 """Map entries, their expiration and session indexes, and transaction conditions and rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

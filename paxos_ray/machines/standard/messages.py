@@ -3,8 +3,6 @@
 See `backlog` for the rules that they share with messages to durable actors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, NamedTuple

@@ -13,15 +13,13 @@ A field is rejected below its feature level, just as a citizen that does not kno
 reject it.
 """
 
-from __future__ import annotations
-
-import inspect
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.roles import Arguments, Role
 from paxos_ray.machines.values.argument_kinds import ArgumentKind
 from paxos_ray.machines.values.checks import in_milliseconds, native
@@ -34,7 +32,6 @@ CHANGE_MARK, QUERY_MARK, _SINCE_MARK = "change_of", "query_of", "since"
 _FIELDS_MARK, _ROLE_MARK, _COMPARES_MARK = "fields_since", "role", "compares"
 """The attributes that the decorators set on a function."""
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 ComparedValues = Callable[[Arguments, Any], Iterable[tuple[Any, Any]]]
 """Takes a call's arguments and result, and yields the values that may differ from stored ones.
@@ -77,7 +74,7 @@ class MethodSpec:
         implicit: int,
         since: int,
     ) -> None:
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         parameters = list(signature.parameters.values())[implicit:]
         assert [parameter.name for parameter in parameters] == list(kinds), (
             f"{function} has other arguments"
@@ -207,7 +204,9 @@ class MethodSpec:
         )
 
 
-def change(role: Role | None = None, /, **kinds: ArgumentKind) -> Callable[[Function], Function]:
+def change[Function: Callable[..., Any]](
+    role: Role | None = None, /, **kinds: ArgumentKind
+) -> Callable[[Function], Function]:
     """Mark a method that changes the state. `kinds` maps its parameter names to their kinds.
 
     The `role` is required unless the class sets `has_roles` to False.
@@ -215,27 +214,31 @@ def change(role: Role | None = None, /, **kinds: ArgumentKind) -> Callable[[Func
     return lambda function: _marker(_ROLE_MARK, role)(_marker(CHANGE_MARK, kinds)(function))
 
 
-def compares(values: ComparedValues) -> Callable[[Function], Function]:
+def compares[Function: Callable[..., Any]](
+    values: ComparedValues,
+) -> Callable[[Function], Function]:
     """Mark a method that compares arguments with stored values. See `handles.outdated_values`."""
     return _marker(_COMPARES_MARK, values)
 
 
-def query(**kinds: ArgumentKind) -> Callable[[Function], Function]:
+def query[Function: Callable[..., Any]](**kinds: ArgumentKind) -> Callable[[Function], Function]:
     """Mark a read-only method. `kinds` maps its parameter names to their kinds."""
     return _marker(QUERY_MARK, kinds)
 
 
-def since(level: int) -> Callable[[Function], Function]:
+def since[Function: Callable[..., Any]](level: int) -> Callable[[Function], Function]:
     """Mark a method as requiring at least the given feature level."""
     return _marker(_SINCE_MARK, level)
 
 
-def fields_since(**levels: int) -> Callable[[Function], Function]:
+def fields_since[Function: Callable[..., Any]](**levels: int) -> Callable[[Function], Function]:
     """Declare the feature level of each field introduced after `Feature.NAMED_FIELDS`."""
     return _marker(_FIELDS_MARK, levels)
 
 
-def _marker(mark: str, value: object) -> Callable[[Function], Function]:
+def _marker[Function: Callable[..., Any]](
+    mark: str, value: object
+) -> Callable[[Function], Function]:
     def decorate(function: Function) -> Function:
         setattr(function, mark, value)
         return function

@@ -5,8 +5,6 @@ costs only its place: it asks again, and receives a higher number. When an offer
 session's other unclaimed requests in the object end too, so a dead process causes one delay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 

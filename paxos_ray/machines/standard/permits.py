@@ -11,8 +11,6 @@
    it.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, NamedTuple
 
 from paxos_ray.machines.context import Context

@@ -1,7 +1,5 @@
 """The replicated queue: jobs, and their results for the callers that requested them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 
@@ -21,7 +19,6 @@ from paxos_ray.machines.values.argument_kinds import (
     NATURAL,
     PLAIN,
     POSITIVE,
-    V,
     maybe,
 )
 from paxos_ray.machines.values.checks import Duration
@@ -61,7 +58,7 @@ KeptRequest = tuple[int, int | None, int]
 _REQUEST: Final = replace(PRODUCE, holds_if=lambda arguments: arguments.get("keep_ms") is None)
 
 
-class Queue(Jobs[V]):
+class Queue[V = Any](Jobs[V]):
     """`request` adds an item whose result is returned to the requesting session.
 
     Whichever session acknowledges the item answers the request. Like a grant, a request has a

@@ -1,10 +1,8 @@
 """The queue's items, which are taken by priority with a lease and removed when acknowledged."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.errors import ConfiguredOtherwise, NotHeld, QueueFull
@@ -29,7 +27,6 @@ from paxos_ray.machines.values.argument_kinds import (
     NATURAL,
     PLAIN,
     POSITIVE,
-    V,
     maybe,
 )
 from paxos_ray.machines.values.checks import Duration
@@ -64,7 +61,7 @@ REMOVE: Final = replace(ADJUST, is_cleanup=True, ends=Ends.ANY)
 RELEASE_WITH_DATA: Final = replace(roles.RELEASE, is_cleanup=False)
 
 
-class Items(LeasedObject, Generic[V]):
+class Items[V = Any](LeasedObject):
     """The queue's base class.
 
     Each `take` is assigned a number that is higher than all earlier ones. The number is the ticket

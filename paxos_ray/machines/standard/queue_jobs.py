@@ -1,7 +1,5 @@
 """Job features for queue items: delays, attempts, dead letters and removal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
@@ -32,7 +30,6 @@ from paxos_ray.machines.values.argument_kinds import (
     PLAIN,
     POSITIVE,
     SEVERAL,
-    V,
     maybe,
 )
 from paxos_ray.machines.values.checks import Duration
@@ -47,7 +44,7 @@ DeadItem = tuple[Any, int, int, Any]
 _CONFIRM = replace(roles.CANCEL, ends=Ends.NOTHING)
 
 
-class Jobs(Items[V]):
+class Jobs[V = Any](Items[V]):
     """Adds delays, retries and dead letters to the queue.
 
     An item is *dead* if it comes back after being taken as many times as `limit_attempts` allows.

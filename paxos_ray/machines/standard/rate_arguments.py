@@ -4,12 +4,10 @@ The kinds are pickled with handles' methods, which other releases must be able t
 functions must therefore not refer to the functions of this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from math import ceil
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from paxos_ray.machines.context import Context
@@ -21,11 +19,11 @@ from paxos_ray.machines.values.argument_kinds import FLAG, POSITIVE, TEXT, Argum
 from paxos_ray.machines.values.checks import Duration, seconds
 from paxos_ray.machines.values.reprs import describe_number
 
-Key: TypeAlias = str | int | UUID
-Amount: TypeAlias = int | Mapping[str, int]
-Rates: TypeAlias = int | Mapping[str, tuple[int, Duration]]
+type Key = str | int | UUID
+type Amount = int | Mapping[str, int]
+type Rates = int | Mapping[str, tuple[int, Duration]]
 
-Amounts: TypeAlias = tuple[tuple[str, int], ...]
+type Amounts = tuple[tuple[str, int], ...]
 """Positive amounts, each after its quota's name."""
 
 UNNAMED: Final = ""

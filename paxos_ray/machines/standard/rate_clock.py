@@ -5,8 +5,6 @@ forward by the downtime, and this clock skips ahead to match. The wall clock its
 because it can go backward and differs between leaders.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 MIN_PERIOD_S: Final = 0.001

@@ -19,8 +19,6 @@ A limiter can have several quotas. A request then waits until all of its amounts
 through the stages as a whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A rate limiter's pauses. Part of `Feature.SEVERAL_QUOTAS`."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any
 

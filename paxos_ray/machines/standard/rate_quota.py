@@ -1,7 +1,5 @@
 """One quota of a rate limiter: the amounts that count toward its rate, for each key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from sys import maxsize

@@ -4,8 +4,6 @@ The caller keeps the receipt, so a program that never settles pays nothing. The 
 remember which grants *were* settled. All of this is part of `Feature.SEVERAL_QUOTAS`.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 

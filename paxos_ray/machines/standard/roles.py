@@ -8,8 +8,6 @@ an erased actor may still make it. Citizens ignore roles, so changing one needs 
 Pick the constant that fits, and use `dataclasses.replace` for the differences.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto

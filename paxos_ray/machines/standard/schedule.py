@@ -1,16 +1,16 @@
 """Scheduled calls: object timers, actor timers and delayed messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
+from paxos_ray.machines.paging.paged_map import Ordered
 from paxos_ray.machines.standard.base import natural
-from paxos_ray.machines.standard.table import K, R, Table
+from paxos_ray.machines.standard.table import Table
 from paxos_ray.machines.stored.tables import TablePlace
+from paxos_ray.machines.values.paged_snapshot import Fields
 
 
-class Schedule(Table[K, R]):
+class Schedule[K: Ordered, R: Fields](Table[K, R]):
     """Named calls, taken by due time and then in the order in which they were set.
 
     A `row` starts with the fields `number` (which records that order), `due` and `every`. The

@@ -1,7 +1,5 @@
 """The replicated semaphore: a number of permits, granted in request order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.context import Context

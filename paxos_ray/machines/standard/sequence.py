@@ -1,7 +1,5 @@
 """The replicated sequence: unique numbers, issued individually or in ranges."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.context import Context

@@ -1,9 +1,7 @@
 """The replicated set: unique values in insertion order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import Any, Generic
+from typing import Any
 
 from paxos_ray.machines.context import MANY_EVENTS, Context
 from paxos_ray.machines.level import Feature
@@ -15,7 +13,7 @@ from paxos_ray.machines.standard.base import Standard, check_quota, first, natur
 from paxos_ray.machines.standard.method_spec import change, compares, query
 from paxos_ray.machines.standard.page_limit import within_bytes
 from paxos_ray.machines.standard.roles import Arguments
-from paxos_ray.machines.values.argument_kinds import NATURAL, PLAIN, POSITIVE, SEVERAL, V, maybe
+from paxos_ray.machines.values.argument_kinds import NATURAL, PLAIN, POSITIVE, SEVERAL, maybe
 from paxos_ray.machines.values.digest import canonical
 from paxos_ray.machines.values.limits import all_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
@@ -38,7 +36,7 @@ def _values(arguments: Arguments, _result: Any) -> Iterator[tuple[None, Any]]:
     return ((None, value) for value in arguments["values"])
 
 
-class Set(Standard, Generic[V]):
+class Set[V = Any](Standard):
     """A set stores each value once, in insertion order.
 
     As in a map, two values are equal if they have the same type and compare equal in Python, so

@@ -4,8 +4,6 @@ The first piece of the file's head is the *catalog*, which lists the name, numbe
 each non-empty table. The remaining pieces identify the replica state that the rows belong to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain, islice

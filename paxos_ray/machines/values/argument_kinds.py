@@ -1,25 +1,9 @@
 """The argument kinds that standard object methods declare, and their validators."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, get_origin, get_type_hints
+from typing import Any, NamedTuple, get_origin, get_type_hints
 
 from paxos_ray.machines.values.limits import MAX_BYTES, MAX_DEPTH, MAX_PARTS, is_plain
-
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    V = TypeVar("V", default=Any)
-    """The type of a collection's values.
-
-    In a machine method's signature, it marks the values that a handle with `of` converts. The
-    machine itself sees only plain values.
-    """
-else:  # a default needs Python 3.13, and only type checkers use it
-    from typing import TypeVar
-
-    V = TypeVar("V")
 
 
 class ArgumentKind(NamedTuple):

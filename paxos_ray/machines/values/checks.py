@@ -12,11 +12,9 @@ numpy, see only built-in types. This module does not import numpy.
   It treats arguments whose names end in `_ms` as durations.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from math import ceil, isfinite
-from typing import Any, TypeAlias
+from typing import Any
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.procession.native import native
@@ -33,7 +31,7 @@ __all__ = [
     "text",
 ]
 
-Duration: TypeAlias = float | timedelta
+Duration = float | timedelta
 """A `timedelta`, or a number in the unit given by the argument's suffix (`_s` or `_ms`)."""
 
 _MILLISECOND = timedelta(milliseconds=1)

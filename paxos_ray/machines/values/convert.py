@@ -9,8 +9,6 @@ values and preserves shared references, so a small argument stays small. `copy_f
 the citizens, limits only the depth, and raises errors that are replicated.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import pickle
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Checks that a value is plain and within the depth, part and byte limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any

@@ -4,15 +4,13 @@ An object that keeps its state in `Pages` puts `Frozen(pages)` in its snapshot a
 with `thaw`. The pickle format depends on the island's feature level (see `snapshot_level`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import islice
 from operator import is_
 from pickle import PickleBuffer
-from typing import Any, Final, Generic, SupportsIndex, TypeVar
+from typing import Any, Final, SupportsIndex
 
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.paging.paged_map import PAGE, Ordered, Pages
@@ -24,8 +22,6 @@ PAGE_BYTES: Final = 1 << 21
 No other thread can run while a page is being pickled or read.
 """
 
-K = TypeVar("K", bound=Ordered)
-T = TypeVar("T")
 Fields = tuple[Any, ...]
 
 _level: ContextVar[int] = ContextVar("paxos_ray snapshot level", default=FIRST)
@@ -59,7 +55,7 @@ def consuming_pages() -> Iterator[None]:
         _is_consuming.reset(token)
 
 
-class Frozen(Generic[K]):
+class Frozen[K: Ordered]:
     """A copy of a mapping of equal-length tuples, created in microseconds.
 
     Another thread can pickle it while the original changes.
@@ -166,7 +162,7 @@ def load_rows(stored: Any, width: int) -> Pages[Any, Fields]:
     return rows
 
 
-def batches(items: Iterable[tuple[K, T]]) -> Iterator[list[tuple[K, T]]]:
+def batches[K: Ordered, T](items: Iterable[tuple[K, T]]) -> Iterator[list[tuple[K, T]]]:
     """Yield the items in page-sized lists."""
     rest = iter(items)
     while batch := list(islice(rest, PAGE)):

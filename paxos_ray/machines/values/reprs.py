@@ -4,8 +4,6 @@ The `describe_…` functions return short strings that are the same in every pro
 replicated errors, so they can change only with a feature level.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

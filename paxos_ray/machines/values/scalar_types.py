@@ -6,8 +6,6 @@ fixed UTC offset at that moment, so that it does not depend on the reading citiz
 database. The `fold` attribute is not preserved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
@@ -103,7 +101,7 @@ def read(name: str, text: str) -> Any:
     if form is not None and type(text) is str:
         try:
             value = form.read(text)
-        except (ArithmeticError, ValueError):
+        except ArithmeticError, ValueError:
             value = None
         # Python parses several spellings to the same value, and newer versions accept more of them.
         if value is not None and form.text(value) == text:

@@ -4,8 +4,6 @@
 change only with a feature level.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 from math import inf
 from typing import Any

@@ -1,7 +1,5 @@
 """The limits on the events in one run of the search."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Adapts the simulator's checkers to the exhaustive search."""
 
-from __future__ import annotations
-
 from paxos_ray.core.legislator import Legislator
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Outcome

@@ -4,8 +4,6 @@ A Legislator is deterministic: the same input in the same local state always has
 Each result is therefore computed once, no matter how many island states need it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Copies Legislators and checkers, and computes normal forms to tell states apart."""
 
-from __future__ import annotations
-
 import pickle
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -9,14 +7,12 @@ from hashlib import blake2b
 from io import BytesIO
 from random import Random
 from types import MappingProxyType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from paxos_ray.core.government import Government
 from paxos_ray.core.log import Entry
 from paxos_ray.core.messages import Accept, Prepare, Synchronize, Write
 from paxos_ray.core.position import Ballot, Position
-
-T = TypeVar("T")
 
 SHARED = frozenset((Entry, Government, Synchronize, Write, Prepare, Accept))
 """Immutable types, whose values are shared by all copies of an object."""
@@ -129,7 +125,7 @@ class _NormalForm:
         return kind.__name__, self.of(value.__getstate__())
 
 
-class Table(Generic[T]):
+class Table[T]:
     """Assigns numbers to values. Values with the same normal form share a number."""
 
     def __init__(self) -> None:

@@ -1,9 +1,7 @@
 """The states of the island, and their successors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from paxos_ray.simulation.exhaustive.bounds import Amounts, Bounds
 from paxos_ray.simulation.exhaustive.checks import CheckerState
@@ -20,8 +18,6 @@ from paxos_ray.simulation.scenario.run_until import grow, run
 from paxos_ray.simulation.scenario.scripted_world import ScriptedWorld
 from paxos_ray.simulation.world.base import CitizenSettings
 from paxos_ray.simulation.world.monitor import Monitor, Violation
-
-T = TypeVar("T")
 
 DEAD = -1
 """The sentinel number for a dead citizen's local state."""
@@ -305,5 +301,5 @@ def _normalized(state: SearchState) -> SearchState:
     return state._replace(pulses=tuple(sorted(pulses)), late=tuple(sorted(late)))
 
 
-def _replaced(items: tuple[T, ...], index: int, item: T) -> tuple[T, ...]:
+def _replaced[T](items: tuple[T, ...], index: int, item: T) -> tuple[T, ...]:
     return (*items[:index], item, *items[index + 1 :])

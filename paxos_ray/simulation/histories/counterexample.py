@@ -1,7 +1,5 @@
 """Counterexamples to linearizability: sets of calls that have no valid order."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

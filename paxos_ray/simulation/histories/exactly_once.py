@@ -1,7 +1,5 @@
 """Checks against the log that each operation was applied exactly once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol

@@ -5,8 +5,6 @@ monotonic clock. A call precedes another if it returned before the other was inv
 two are concurrent.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable, Iterable
 from itertools import count

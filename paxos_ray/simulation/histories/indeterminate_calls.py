@@ -1,7 +1,5 @@
 """Counts and combines calls with unknown outcomes. See `linearizability`."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Hashable, Iterable, Sequence
 from functools import lru_cache

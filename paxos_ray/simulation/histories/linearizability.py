@@ -30,8 +30,6 @@ search adds these optimizations:
 If the search still takes too long, it raises `TooManyOrders` after `LIMIT` steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import count

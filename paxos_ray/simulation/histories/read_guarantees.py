@@ -5,8 +5,6 @@ of the state behind each response is known, the four guarantees reduce to one: n
 an older state than a response that the session had already received when it made the call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from heapq import heappop, heappush
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ the first states the scenario's purpose. A prose line that starts with `guards a
 that must change the output when planted in the core. The commands are the methods of `Script`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
@@ -187,7 +185,7 @@ def failure_of(script: Script, line: str) -> Violation | None:
     """
     try:
         script.do(line)
-    except (InvalidCommand, UnknownReference):
+    except InvalidCommand, UnknownReference:
         raise
     except InvalidArgument as error:
         raise InvalidCommand(str(error)) from None

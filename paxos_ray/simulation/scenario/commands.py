@@ -4,16 +4,13 @@ The commands are the `Script` methods marked with `@command`. Their signatures d
 positional words, and `name=value` options.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from dataclasses import replace
-from functools import cache
-from inspect import BoundArguments, signature
-from typing import TypeVar
+from inspect import BoundArguments
 
 from paxos_ray.core.legislator import Legislator
+from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.simulation.scenario import run_until
 from paxos_ray.simulation.scenario.scripted_world import (
     SCENARIO_SETTINGS,
@@ -24,7 +21,6 @@ from paxos_ray.simulation.world.base import REPUBLIC, CitizenSettings, MakeLegis
 from paxos_ray.simulation.world.describe import describe_citizen, describe_log
 
 Trace = Callable[[str], None]
-Method = TypeVar("Method", bound=Callable[..., None])
 
 
 class InvalidCommand(Exception):
@@ -35,18 +31,15 @@ COMMANDS: dict[str, Callable[..., None]] = {}
 """Maps command names to methods, whose docstrings serve as usage text."""
 
 
-def command(method: Method) -> Method:
+def command[Method: Callable[..., None]](method: Method) -> Method:
     """Register a `Script` method as a command."""
     COMMANDS[method.__name__] = method
     return method
 
 
-_signature = cache(signature)
-
-
 def _bound(method: Callable[..., None], script: Script, words: list[str]) -> BoundArguments:
     """Bind `words` to a command's parameters, or raise `InvalidCommand`."""
-    accepted = _signature(method)
+    accepted = cached_signature(method)
     parameters = accepted.parameters
     has_options = any(
         parameter.kind in (parameter.KEYWORD_ONLY, parameter.VAR_KEYWORD)

@@ -3,8 +3,6 @@
 Scenarios use this when individual messages do not matter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from paxos_ray.core.government import Government

@@ -4,8 +4,6 @@ A scenario decides which request of which pulse arrives, when and how often, and
 the sender. The same checkers run after each step as in random schedules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ in order, and writes take time. If the process dies or the power fails, the most
 be lost.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -14,9 +12,7 @@ from dataclasses import replace
 from functools import partial
 from operator import attrgetter
 from random import Random
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.core.errors import InvalidArgument
 from paxos_ray.core.government import Cookie, Government

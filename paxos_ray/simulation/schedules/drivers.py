@@ -1,7 +1,5 @@
 """The sources of requests to a simulated island: clients that write and read, and a coordinator."""
 
-from __future__ import annotations
-
 from random import Random
 
 from paxos_ray.core.position import Position

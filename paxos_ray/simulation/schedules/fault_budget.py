@@ -1,7 +1,5 @@
 """Limits faults by checking whether an island can survive the loss of a citizen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from paxos_ray.core.government import Government

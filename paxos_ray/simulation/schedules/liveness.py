@@ -1,7 +1,5 @@
 """Checks that an island recovers once the faults stop."""
 
-from __future__ import annotations
-
 from paxos_ray.core.describe import describe_government
 from paxos_ray.core.government import Government
 from paxos_ray.simulation.schedules.drivers import EntryClients, SimulatedCoordinator

@@ -4,8 +4,6 @@ The nemesis causes crashes, partitions, pauses, lost messages, false death repor
 changes. It injects only faults that an island must survive. See `may_stop`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
 

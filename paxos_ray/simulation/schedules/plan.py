@@ -1,7 +1,5 @@
 """Schedule plans. The seed determines all sizes, times and fault rates."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Any

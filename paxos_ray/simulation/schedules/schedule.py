@@ -1,7 +1,5 @@
 """A schedule founds an island, injects faults, heals it, and checks that it recovers."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

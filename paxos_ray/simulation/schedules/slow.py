@@ -3,12 +3,9 @@
 They stay slow after the faults end, and the island must still commit both large and small entries.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.core.log import heft
 from paxos_ray.core.messages import Accept, Behind, Promised, Reply, Request, Write

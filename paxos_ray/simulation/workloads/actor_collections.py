@@ -4,8 +4,6 @@ A simulated turn has no thread that could wait for a page, so an operation that 
 interrupted and restarts when the page arrives. Operations read before they write.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from copy import deepcopy

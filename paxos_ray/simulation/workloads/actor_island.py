@@ -4,12 +4,10 @@ It consists of one `Replica` with an atomic log, and processes that reach it wit
 workloads cover Paxos.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
@@ -51,8 +49,6 @@ from paxos_ray.wire.errors import OutcomeUnknown
 if TYPE_CHECKING:
     from paxos_ray.machines.actors.schema.fetch_requests import FetchRequest
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _NEVER_MS: Final = 1 << 40
 
@@ -134,7 +130,7 @@ class ActorIsland:
             self._alarm_ms = _NEVER_MS
             self.append(encode_pass())
 
-    def change(self, method: ChangeMethod[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def change[**P, T](self, method: ChangeMethod[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Modify the store immediately, acting as the coordinator or an operator."""
         result: T = self.apply(change_of(GROUP, method, *args, **kwargs))
         return result

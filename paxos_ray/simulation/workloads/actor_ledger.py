@@ -5,8 +5,6 @@ therefore identifies the entire history that led to it. Each run also sends its 
 These receipts show which runs in a commit *count* (take effect), and in what order.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field

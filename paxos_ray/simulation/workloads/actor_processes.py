@@ -1,7 +1,5 @@
 """The real `Host` and `PendingCalls` as simulated processes, and their network."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from math import ceil

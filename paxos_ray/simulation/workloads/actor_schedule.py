@@ -4,8 +4,6 @@ The seed chooses which faults occur and how often. Once the faults end, every ca
 and every message must be handled or dead.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from random import Random

@@ -3,8 +3,6 @@
 The checks do not read the queue's own tables.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@ priority is waiting and has capacity, and no priority may be served before a low
 tenant state may remain at the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ The total amount of money never changes. Earmarked money is not in any account, 
 the hold or its session ends. The class exercises every feature available to a replicated method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos_ray.core.position import Position

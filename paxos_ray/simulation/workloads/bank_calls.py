@@ -3,8 +3,6 @@
 These calls are pickled, like all calls on user-defined classes.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The network between simulated clients and citizens, in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random

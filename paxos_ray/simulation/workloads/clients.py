@@ -6,8 +6,6 @@ responses back. A `CallGenerator` chooses the operations. If a session expires o
 too late, the operation's outcome remains unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,16 +1,12 @@
 """Coroutines in simulated processes. They have no event loop: the virtual clock resumes them."""
 
-from __future__ import annotations
-
 import types
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.machines.actors.calls import StoreCall, is_change
 from paxos_ray.simulation.workloads.actor_island import Process
-
-T = TypeVar("T")
 
 
 def drive(coroutine: Coroutine[Any, Any, None], value: object = None) -> None:
@@ -36,7 +32,7 @@ async def sleep(process: Process, time_ms: int) -> None:
     await until(partial(process.after, time_ms))
 
 
-async def ask(process: Process, operation: StoreCall[T]) -> T:
+async def ask[T](process: Process, operation: StoreCall[T]) -> T:
     """Implement `Ask` for a process. A change may be applied again much later."""
     is_query = not is_change(operation)
 

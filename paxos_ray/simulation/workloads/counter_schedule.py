@@ -3,13 +3,10 @@
 It injects the usual faults, and also checks the clients' results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position

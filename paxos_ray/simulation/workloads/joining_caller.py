@@ -4,8 +4,6 @@ Its writes apply immediately, like the operator's: the log is atomic, so concurr
 only in where they fall between the hosts' commits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 The keys expire, and their counter is retired while it has more keys than a single entry can remove.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Checks simulated limits by tracking step functions, not the store's counts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 from zlib import crc32

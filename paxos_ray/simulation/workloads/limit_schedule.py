@@ -3,8 +3,6 @@
 No limit may be exceeded. After the faults, every run must finish and no permits may remain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

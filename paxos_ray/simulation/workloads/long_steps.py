@@ -1,7 +1,5 @@
 """A simulated step function that saves checkpoints, in a host or its own process."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from functools import partial

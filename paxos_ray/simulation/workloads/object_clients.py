@@ -1,7 +1,5 @@
 """Clients that use standard objects and one instance of a user-defined class."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

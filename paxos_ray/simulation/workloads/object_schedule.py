@@ -1,7 +1,5 @@
 """The `objects` workload: clients use locks, queues, maps and other objects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

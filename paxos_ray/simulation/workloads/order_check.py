@@ -4,8 +4,6 @@ This is linearizability. No search is needed because the log provides the order,
 has already checked the results of all changes against it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from paxos_ray.simulation.histories.history import Operation

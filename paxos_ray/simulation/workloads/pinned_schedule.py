@@ -5,8 +5,6 @@ release's journals. The operator moves and pins runs. A pinned run must never pa
 switch code unless asked to.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Generates random object calls based on a client's earlier results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random

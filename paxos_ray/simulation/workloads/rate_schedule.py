@@ -4,8 +4,6 @@ The bound is checked where it matters: at the virtual times at which the clients
 grants, however late the responses are.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field, replace
 from math import inf

@@ -11,8 +11,6 @@ shows up as a difference:
    Then all expired leases and TTLs end, object by object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -1,11 +1,7 @@
 """An application with replicated objects: each citizen has a `machines.Replica`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position

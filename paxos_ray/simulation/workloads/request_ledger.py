@@ -5,8 +5,6 @@ determines what a caller may see. After each operation, the store must show exac
 also count as signals, so the checks of `workflow_ledger` cover their order and single delivery.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -104,7 +102,7 @@ class RequestIsland(WorkflowIsland):
         self.ledger.counts["repeated request"] += 1
         try:
             reply = self._write(request)
-        except (WrongRunState, UnknownRun):
+        except WrongRunState, UnknownRun:
             self._compare(request, _RUN_ENDED, request.outcome)
         else:
             if reply != NO_REPLY or request.outcome != _RUN_ENDED:
@@ -167,7 +165,7 @@ class RequestIsland(WorkflowIsland):
     def _read_outcome(self, request: Request) -> int | str:
         try:
             found = self.ask(Store.request_reply, request.run.key, request.run.id, request.key)
-        except (WrongRunState, UnknownRun):
+        except WrongRunState, UnknownRun:
             return _RUN_ENDED
         return _decode(found) if isinstance(found, bytes) else _WAITING
 

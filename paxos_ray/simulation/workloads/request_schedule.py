@@ -4,8 +4,6 @@ Callers repeat their joins and requests at random times, even after the run has 
 `joining_caller` checks the joins, and `request_ledger` checks the replies.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks for the `retention` workload: automatic deletion and failure handler messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from random import Random

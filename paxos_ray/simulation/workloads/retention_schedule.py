@@ -5,8 +5,6 @@ Some hosts do not report activity, like hosts of an earlier release. After the f
 runs and all actors must be deleted.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from math import inf

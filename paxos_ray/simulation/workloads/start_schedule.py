@@ -6,8 +6,6 @@ the store to overrule the host. In a quarter of the schedules, starts that join 
 race with these activations too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

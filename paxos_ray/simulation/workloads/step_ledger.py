@@ -4,8 +4,6 @@ The checks track the journals, the step processes' operations, and what actually
 processes.
 """
 
-from __future__ import annotations
-
 import pickle
 from dataclasses import dataclass
 from typing import Final, NamedTuple

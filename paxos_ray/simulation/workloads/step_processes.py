@@ -4,8 +4,6 @@ A process may be created late, wait for resources, freeze or die. Ray may also f
 is still running, as it does when the node is partitioned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import fields
 from functools import partial

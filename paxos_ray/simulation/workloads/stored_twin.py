@@ -5,8 +5,6 @@ its two files as a citizen would (see `citizen.persistence`). Generators stand i
 threads, with entries and crashes interleaved between their steps.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterator
@@ -192,7 +190,7 @@ class StoredTwin:
         self._failure_share = self._random.choice((0.0, 0.0, 0.1))
         try:
             self._tables.write(rows, [label])
-        except (OSError, UnreadableState):
+        except OSError, UnreadableState:
             return False
         finally:
             self._failure_share = 0.0

@@ -14,8 +14,6 @@ what steps and activations do, and checks the store against that record. Each ra
 later ones, so reordering the draws here changes every seed's schedule.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from contextlib import suppress

@@ -6,8 +6,6 @@ threads. An actor's state is just the ledger's number for the run that produced 
 stale state shows up as a wrong number.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Mapping
 from types import SimpleNamespace

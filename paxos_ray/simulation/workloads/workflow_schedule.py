@@ -4,8 +4,6 @@ Once the faults end, the operator does only what the manual calls for: sends the
 are waiting for, deploys compatible code, and retries failures. Every run must then finish.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """The simulated islands' application: a list that keeps only its length and digest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 from zlib import crc32

@@ -5,8 +5,6 @@ both, a citizen does the same things after each input: it sends any pulses that 
 applies its committed entries, and reports its ticket outcomes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from typing import Protocol

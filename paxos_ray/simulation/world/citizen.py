@@ -1,7 +1,5 @@
 """A citizen of a simulated island: a Legislator, an application, a clock and open tickets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Only what the state file depends on is simulated. The real implementation is in `storage.file`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from paxos_ray.core.log import Entry

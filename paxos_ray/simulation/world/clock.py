@@ -1,7 +1,5 @@
 """Virtual time: a queue of actions that are due at certain times."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import Any

@@ -1,7 +1,5 @@
 """Describes the events of a scripted world in text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from paxos_ray.core.describe import (

@@ -4,8 +4,6 @@ This module shares no code with the core's functions for building governments, s
 unnoticed only if it is made twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from paxos_ray.core.government import Government

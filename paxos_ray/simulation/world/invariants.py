@@ -1,11 +1,7 @@
 """The invariants, with one checker each. They run after every input to any citizen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.core.describe import describe_government
 from paxos_ray.core.government import Government

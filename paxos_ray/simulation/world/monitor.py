@@ -3,8 +3,6 @@
 Checkers never forget a citizen: the entries that it committed before it died still count.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 

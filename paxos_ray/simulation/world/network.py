@@ -5,8 +5,6 @@ may be slow, or die before it has sent all requests or returned the replies. Mes
 citizen are queued. Partitions are one-way, so blocking both directions takes two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial

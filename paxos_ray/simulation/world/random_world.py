@@ -1,11 +1,8 @@
 """An island in virtual time, whose random network stands in for Ray and the relay."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray.core.describe import describe_replies, describe_reply, describe_request
 from paxos_ray.core.government import Government

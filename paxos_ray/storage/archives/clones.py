@@ -3,8 +3,6 @@
 Both servers then continue the same span with different entries. The later launch owns the archive.
 These checks use only names and descriptions, so they need no private key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from paxos_ray.storage.archives.layout import LOG, ArchiveFile, states

@@ -5,8 +5,6 @@ encrypted. Earlier releases ignore the encryption settings, but they mistake the
 island's directory and therefore refuse to write to the archive.
 """
 
-from __future__ import annotations
-
 import uuid
 
 from paxos_ray.storage.archives.layout import ENCRYPTION_MARKER, files, folders

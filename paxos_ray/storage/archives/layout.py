@@ -21,8 +21,6 @@ identical entries because the entries are committed. Their files may overlap, bu
 overwrites another's file.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode

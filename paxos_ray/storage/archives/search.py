@@ -1,7 +1,5 @@
 """Find the state and log entries needed for a point-in-time restore."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime

@@ -4,8 +4,6 @@ Each attempt creates an island with a new cluster ID and uploads its state. With
 next attempt would reject the archive as another island's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ See `value_files` for the file format. When the island stops referring to a valu
 restore point that needs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Write an island's archive. See `layout` for the format."""
 
-from __future__ import annotations
-
 import uuid
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Sequence

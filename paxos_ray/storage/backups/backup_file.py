@@ -1,7 +1,5 @@
 """Backup files: ZIP files that contain an island's state and its description."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime

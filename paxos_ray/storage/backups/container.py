@@ -11,8 +11,6 @@ A forged member can inflate to a thousand times its size, so each is either stre
 limit that no genuine file exceeds. The content ends at the length in the description.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

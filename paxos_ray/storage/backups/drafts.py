@@ -5,8 +5,6 @@ lock is free. Earlier releases and some filesystems do not provide the lock. In 
 draft's age is used instead.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -2,8 +2,6 @@
 
 Error messages never quote an invalid key, because it may be a mistyped private one."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Sequence
@@ -11,7 +9,7 @@ from functools import cached_property
 from hashlib import blake2b
 from importlib import import_module
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.storage.backups.key_text import (
@@ -26,7 +24,7 @@ from paxos_ray.storage.backups.key_text import (
 from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.errors import InvalidArgument, StorageError
 
-KeySources: TypeAlias = PathName | Sequence[PathName]
+type KeySources = PathName | Sequence[PathName]
 """A private key or the path of a key file, or several of them."""
 
 _MAX_KEY_FILE_BYTES = 1 << 20
@@ -71,7 +69,7 @@ def _recipients_in(text: str) -> list[str]:
     pyrage = load_pyrage()
     try:
         return [str(pyrage.x25519.Recipient.from_str(line)) for line in lines]
-    except (pyrage.RecipientError, UnicodeError):
+    except pyrage.RecipientError, UnicodeError:
         invalid = f"an invalid or mistyped key: {_PUBLIC_KEY_ADVICE}"
         mistake = unsupported_key_in(text) or (_PATH_MISTAKE if looks_like_path(text) else invalid)
         raise InvalidArgument(f"encrypt_to contains {mistake}") from None

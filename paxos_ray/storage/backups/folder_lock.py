@@ -7,8 +7,6 @@ needs no manual cleanup and clocks do not need to agree. Heartbeats never recrea
 a holder that was merely suspended can tell that it lost the lock.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 import re

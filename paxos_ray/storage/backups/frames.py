@@ -4,8 +4,6 @@ A frame is a ZIP member that is compressed with zstd and optionally encrypted. E
 self-contained, so memory use is bounded and the `age` and `zstd` commands can read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 from zipfile import ZIP_STORED, ZipFile

@@ -3,8 +3,6 @@
 An explanation never quotes the text, because it may be a mistyped private key.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 

@@ -4,8 +4,6 @@ A backup locks the value directory before it writes or reuses a value and holds 
 has deleted the unused ones. It therefore never deletes a value that a concurrent backup relies on.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -4,8 +4,6 @@ An unencrypted file contains the value and is named after its digest. An encrypt
 container named `<key id>-<keyed hash>`, and `<key id>.key` contains the encrypted naming key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

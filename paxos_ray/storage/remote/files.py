@@ -4,11 +4,8 @@ fsspec's `cat`, `rm` and default `mv` expand patterns such as `a[1]`, so they mu
 user's path.
 """
 
-from __future__ import annotations
-
 import asyncio
 import glob
-import inspect
 import math
 import posixpath
 import re
@@ -21,6 +18,7 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
+from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.storage.remote import requests
 from paxos_ray.storage.remote.requests import Request
 from paxos_ray.wire.errors import StorageError
@@ -318,7 +316,7 @@ def _memory_limits(request: Request, method: str, size: int = 0) -> dict[str, An
         options = {"max_concurrency": chosen or _AZURE_BLOCKS}
     else:
         return {}
-    supported = inspect.signature(getattr(request.filesystem, f"_{method}")).parameters
+    supported = signature_of(getattr(request.filesystem, f"_{method}")).parameters
     return {name: value for name, value in options.items() if name in supported}
 
 

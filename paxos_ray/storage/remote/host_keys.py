@@ -4,9 +4,6 @@ fsspec reads that file only from 2027.1 on, and with paramiko's parser. That ign
 revoked keys, and fails on lines that OpenSSH accepts.
 """
 
-from __future__ import annotations
-
-import inspect
 import logging
 import os
 from base64 import b64decode, b64encode
@@ -23,11 +20,13 @@ from fsspec.implementations.sftp import SFTPFileSystem
 from fsspec.utils import infer_storage_options
 from paramiko import HostKeys, MissingHostKeyPolicy, SSHException, Transport
 
+from paxos_ray.machines.pickling.annotations import signature_of
+
 log = logging.getLogger("paxos_ray")
 
 _FILES = "~/.ssh/known_hosts", "/etc/ssh/ssh_known_hosts"
 _SSH_PORT = 22
-_HAS_OWN_CHECK = "known_hosts" in inspect.signature(SFTPFileSystem.__init__).parameters
+_HAS_OWN_CHECK = "known_hosts" in signature_of(SFTPFileSystem.__init__).parameters
 
 
 class _KnownKey(NamedTuple):

@@ -5,8 +5,6 @@ therefore runs in a worker thread, which the caller abandons if the store stops 
 are reused because fsspec caches a connection for each thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import threading
@@ -16,12 +14,10 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.wire.errors import StorageError
-
-T = TypeVar("T")
 
 _LISTING_RETRIES = 20
 _LISTING_RETRY_DELAY_S = 0.05
@@ -82,7 +78,7 @@ class Request:
         coroutine = getattr(self.filesystem, f"_{method}")(*args, **options)
         return self.run(coroutine, self._patience_s(method, sent_bytes))
 
-    def _list_webdav(self, call: Callable[[], T]) -> T:
+    def _list_webdav[T](self, call: Callable[[], T]) -> T:
         """Repeat a listing that the server aborts, as rclone does if a file disappears meanwhile.
 
         The status has been sent by then, so the only sign is malformed XML.
@@ -105,7 +101,7 @@ class Request:
             return _MAX_TRANSFER_S
         return min(_MAX_TRANSFER_S, sent_bytes / _MIN_BYTES_PER_S)
 
-    def run(self, coroutine: Coroutine[Any, Any, T], patience_s: float = _MAX_TRANSFER_S) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], patience_s: float = _MAX_TRANSFER_S) -> T:
         """Run a coroutine of an async filesystem, and cancel it if the caller gives up.
 
         These filesystems report progress only after many megabytes, if at all. To tell a slow
@@ -136,7 +132,7 @@ class Request:
                     self.progress_at = time.monotonic()
 
 
-def perform(url: str, operation: Callable[[Request], T], timeout_s: float) -> T:
+def perform[T](url: str, operation: Callable[[Request], T], timeout_s: float) -> T:
     """Run an idempotent operation on the filesystem of `url` and return its result.
 
     Raises the filesystem's errors, or `StorageError` with `errno.ETIMEDOUT` after `timeout_s`
@@ -211,7 +207,7 @@ class _Worker:
         with suppress(RuntimeError):  # Python 3.12 cannot start threads during shutdown
             self._thread.start()
 
-    def submit(self, request: Request, operation: Callable[[Request], T]) -> Future[T]:
+    def submit[T](self, request: Request, operation: Callable[[Request], T]) -> Future[T]:
         result: Future[T] = Future()
 
         def job() -> None:
@@ -236,7 +232,7 @@ class _Worker:
         while True:
             self._jobs.get()()
 
-    def _with_retry(self, request: Request, operation: Callable[[Request], T]) -> T:
+    def _with_retry[T](self, request: Request, operation: Callable[[Request], T]) -> T:
         for filesystem, used_at in list(self._used_at.items()):
             if time.monotonic() - used_at > _MAX_IDLE_S:
                 self._disconnect(filesystem)
@@ -250,7 +246,7 @@ class _Worker:
             return operation(request)
         except _REJECTIONS:
             raise
-        except (Exception, _Abandoned):
+        except Exception, _Abandoned:
             self._disconnect(request.filesystem)
             # The in-memory filesystem has no connection that could have died.
             if request.is_abandoned or not was_connected or "memory" in request.protocols:

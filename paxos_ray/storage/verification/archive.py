@@ -3,8 +3,6 @@
 The archive may be in use, so files can be merged or expire between being listed and being read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from itertools import chain

@@ -1,7 +1,5 @@
 """Checks the individual files of a backup or an archive, and collects the findings."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

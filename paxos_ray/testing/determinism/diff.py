@@ -4,8 +4,6 @@ The values are in different processes and may be large, so only digests of the p
 one level at a time. A *route* identifies a part: the index of a part at each level.
 """
 
-from __future__ import annotations
-
 import copyreg
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Each fork server has its own hash seed, addresses, random numbers and clock, so 
 on any of these behaves differently in each.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

@@ -1,7 +1,5 @@
 """The object that a test uses instead of a deployed one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from functools import partial
@@ -9,12 +7,9 @@ from types import TracebackType
 from typing import (
     Any,
     Concatenate,
-    Generic,
     Literal,
-    ParamSpec,
     Self,
     TypedDict,
-    TypeVar,
     Unpack,
     overload,
 )
@@ -39,10 +34,6 @@ from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, milliseconds
 from paxos_ray.testing.determinism.pair import FOREVER_MS, CallDescription, Pair, PairSession
 from paxos_ray.testing.determinism.replica_process import NAME
-
-T = TypeVar("T")
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class _IgnoredOptions(TypedDict, total=False):
@@ -134,7 +125,7 @@ class TwiceMethod:
         return self.remote(*args, **kwargs).result(timeout_s)
 
 
-class Twice(Generic[T]):
+class Twice[T]:
     """An instance of `T` under test, running as two copies.
 
     The object's methods are available as attributes, as on a deployed object's handle. Use `call`
@@ -178,11 +169,11 @@ class Twice(Generic[T]):
                 raise
 
     @overload
-    def call(
+    def call[**P, R](
         self, method: Callable[Concatenate[T, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> Answer[R]: ...
     @overload
-    def call(self, /, *, method: Callable[..., R], **kwargs: Any) -> Answer[R]: ...
+    def call[R](self, /, *, method: Callable[..., R], **kwargs: Any) -> Answer[R]: ...
     def call(self, /, *args: Any, **kwargs: Any) -> Answer[Any]:
         """Call a method given as a function of the class, like `Handle.call`.
 
@@ -263,9 +254,9 @@ class Twice(Generic[T]):
 
 
 @overload
-def twice(cls: type[T], /, *args: Any, **kwargs: Any) -> Twice[T]: ...
+def twice[T](cls: type[T], /, *args: Any, **kwargs: Any) -> Twice[T]: ...
 @overload
-def twice(*, cls: type[T], **kwargs: Any) -> Twice[T]: ...
+def twice[T](*, cls: type[T], **kwargs: Any) -> Twice[T]: ...
 def twice(*args: Any, **kwargs: Any) -> Twice[Any]:
     """Deploy an object as two copies to test that its class is deterministic.
 
@@ -316,7 +307,7 @@ def twice(*args: Any, **kwargs: Any) -> Twice[Any]:
     return Twice(cls, pair, session)
 
 
-def upgrade(
+def upgrade[T](
     object: Twice[Any], cls: type[T], migrate: Callable[[Any], T | None] | None = None
 ) -> Twice[T]:
     """Upgrade an object under test to another class, like `Island.upgrade`.

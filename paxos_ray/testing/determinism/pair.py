@@ -1,7 +1,5 @@
 """Applies a log to two copies and compares them after each entry."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

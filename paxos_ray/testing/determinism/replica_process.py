@@ -1,7 +1,5 @@
 """One copy of an object under test: a replica in its own process, behind a pipe."""
 
-from __future__ import annotations
-
 import pickle
 import traceback
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Pydantic AI keeps both in context variables. No other variables are propagated: 
 inherit its caller's, and tests should reflect that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Hashable

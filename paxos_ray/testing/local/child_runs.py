@@ -1,7 +1,5 @@
 """Detects steps that only wait for other runs and so need time to advance."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from paxos_ray.client.client import Client

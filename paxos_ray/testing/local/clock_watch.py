@@ -4,8 +4,6 @@ Replay alone would miss them: a moment later, `datetime.now().hour < 12` has the
 records the calls that `effect_watch` finds.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

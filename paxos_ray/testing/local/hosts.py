@@ -1,15 +1,11 @@
 """A test island's hosts, which a test can wait for and kill."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Container, Mapping
 from functools import partial
 from math import ceil, inf
-from typing import TYPE_CHECKING, TypeVar
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
@@ -29,8 +25,6 @@ from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.processes import PatchedProcesses
 from paxos_ray.testing.local.server import LocalServer
 from paxos_ray.wire.errors import TimedOut
-
-T = TypeVar("T")
 
 if TYPE_CHECKING:
     from paxos_ray.durable.data.deployment_fields import Deployed
@@ -177,7 +171,7 @@ class WatchedHosts(LocalHosts):
         queries = (query_of(each.name, Store.held_runs, each.awaited_keys()) for each in services)
         return any(map(self._read, queries))
 
-    def _read(self, query: Query[T]) -> T:
+    def _read[T](self, query: Query[T]) -> T:
         group, method, arguments = query
         answer: T = self._server.query(group, method, *arguments)
         return answer

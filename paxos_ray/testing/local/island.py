@@ -1,7 +1,5 @@
 """An in-process island for testing applications without Ray."""
 
-from __future__ import annotations
-
 import sys
 import time
 import warnings

@@ -5,8 +5,6 @@ The copy has its own classes, so values are translated in both directions. Other
 fail.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping

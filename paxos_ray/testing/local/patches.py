@@ -1,7 +1,5 @@
 """Propagates a test's patches to its hosts, which run copies of pickled code."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

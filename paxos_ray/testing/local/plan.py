@@ -1,7 +1,5 @@
 """A test's instructions for its island's hosts, which outlive any one host."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.workflows.steps import Attempt

@@ -1,11 +1,7 @@
 """A test island's detached step processes, which see the test's mocks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.local.processes import LocalProcesses

@@ -2,16 +2,12 @@
 
 # ruff: noqa: SLF001 - inspects `Execution` internals that real hosts do not need
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import zip_longest
-from typing import Any, Final
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.data.effects import Outgoing

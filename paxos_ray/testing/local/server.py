@@ -1,14 +1,10 @@
 """A test island's server: one replica that applies each write immediately."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.client.interfaces import ConnectionLost
 from paxos_ray.core.log import Entry

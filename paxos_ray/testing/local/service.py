@@ -1,13 +1,10 @@
 """A real host, extended so that a test can wait for it or kill it at a step."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import ceil, inf
-
-from typing_extensions import override
+from typing import override
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client

@@ -4,8 +4,6 @@ The attributes are found by inspecting the code of the query and of the methods 
 it uses, so the query itself runs as it would on any host.
 """
 
-from __future__ import annotations
-
 import dis
 import inspect
 from collections.abc import Callable, Iterator

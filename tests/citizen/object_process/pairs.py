@@ -1,7 +1,5 @@
 """Compares an object in a separate process with one in the citizen's process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.citizen.object_process.proxy import ProcessProxy

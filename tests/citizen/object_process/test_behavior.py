@@ -1,7 +1,5 @@
 """A large object in a separate process behaves as it does in the citizen's process."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

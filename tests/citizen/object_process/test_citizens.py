@@ -1,7 +1,5 @@
 """An island whose object moves to separate processes, without Ray."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Long queries of an object in a separate process are served by a forked copy of it."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

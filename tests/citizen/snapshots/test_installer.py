@@ -1,7 +1,5 @@
 """Installing a snapshot in the background, with a simulated clock and without Ray."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from types import SimpleNamespace

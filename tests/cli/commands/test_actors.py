@@ -1,7 +1,5 @@
 """The commands for durable actors and dead messages. They run on an island in this process."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from threading import Event

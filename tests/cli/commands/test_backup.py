@@ -1,7 +1,5 @@
 """`paxos-ray backup` and `restore`, on a Ray cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Short chaos runs on a real island, with the faults that are available on any cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

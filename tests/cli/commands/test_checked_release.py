@@ -1,7 +1,5 @@
 """`paxos-ray deploy` deploys what it has checked, and a rejection changes nothing."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

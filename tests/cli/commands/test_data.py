@@ -1,7 +1,5 @@
 """The commands that read and change data. They run on an island in this process."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

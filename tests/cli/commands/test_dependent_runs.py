@@ -1,7 +1,5 @@
 """Commands and handlers respect the family and the version of a run."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import nullcontext

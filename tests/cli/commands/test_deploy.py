@@ -1,7 +1,5 @@
 """`paxos-ray deploy`, for a project with a `src` layout that is not installed."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The variables of `paxos-ray deploy`, and of `env_file`: no host starts without them."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

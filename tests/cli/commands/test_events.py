@@ -1,7 +1,5 @@
 """`paxos-ray events`, with an island that returns canned responses."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The output and the exit codes of `paxos-ray explore`."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Callable

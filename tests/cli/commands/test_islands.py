@@ -1,7 +1,5 @@
 """The commands on a real cluster, from `launch` to `shutdown`."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """Limits in the commands, on the page and in the metrics."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """`paxos-ray lock`: no process of the command outlives the lock. The island is one without Ray."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

@@ -1,7 +1,5 @@
 """How `paxos-ray log` prints entries as text."""
 
-from __future__ import annotations
-
 from paxos_ray import LogEntry, LogOperation, Position
 from paxos_ray.cli.commands.log import _as_text
 from paxos_ray.machines.values.reprs import escaped

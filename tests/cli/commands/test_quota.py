@@ -1,7 +1,5 @@
 """`paxos-ray quota`, with an island that returns canned responses."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`paxos-ray recover`: the dry run, the confirmation, and the recovery."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """The output of `paxos-ray replay` for records that match, that differ, and that are rejected."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

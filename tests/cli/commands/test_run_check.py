@@ -1,7 +1,5 @@
 """`paxos-ray runs check`, on an island in this process."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

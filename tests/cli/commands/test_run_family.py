@@ -1,7 +1,5 @@
 """The parent and the children of a run, in commands and on the live page."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The filters of `paxos-ray runs`, and its changes of many runs."""
 
-from __future__ import annotations
-
 import gc
 import io
 import json

@@ -1,7 +1,5 @@
 """`paxos-ray runs logs`."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """`runs ask` prints a reply, and `runs show` lists requests with their responses."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

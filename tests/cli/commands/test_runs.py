@@ -1,7 +1,5 @@
 """The commands, alarms and metrics of runs, on an island in this process."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """What `status`, `launch` and `renew` print about an invented island."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from dataclasses import replace

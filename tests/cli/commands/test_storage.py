@@ -1,7 +1,5 @@
 """`paxos-ray storage`, and what `launch`, `status` and `shutdown` say of stored islands."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The jobs, the output and the exit codes of `paxos-ray swarm`."""
 
-from __future__ import annotations
-
 import errno
 import json
 import multiprocessing

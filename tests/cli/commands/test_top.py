@@ -1,7 +1,5 @@
 """The view that `paxos-ray top` makes of two samples of an invented island."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from io import StringIO

@@ -1,7 +1,5 @@
 """`status --wait-safe` waits until any one node can be removed."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any

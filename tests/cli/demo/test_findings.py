@@ -1,8 +1,6 @@
 """The demo's verdict is "exact" only if all counts are right and all citizens have the same
 state."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any

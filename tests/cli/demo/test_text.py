@@ -1,7 +1,5 @@
 """The text of the demo is split into words and chunks, without losing any words."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 

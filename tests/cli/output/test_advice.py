@@ -1,7 +1,5 @@
 """After a timeout, a command says whether its work continues."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import pytest

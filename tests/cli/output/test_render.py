@@ -1,7 +1,5 @@
 """Tables in terminals of different widths, and in files."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """The output of `paxos-ray status` for an invented island. No part of it hides another one."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Functions for tests that use a page, with or without a browser."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 from collections.abc import Callable

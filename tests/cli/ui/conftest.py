@@ -1,7 +1,5 @@
 """A browser, and an island whose status is made up, for the tests of the pages."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

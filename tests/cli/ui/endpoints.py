@@ -1,7 +1,5 @@
 """Reads the endpoints of the live page without a browser."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray import testing

@@ -1,7 +1,5 @@
 """Statuses and events for the tests of the live page that need no Ray."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 from typing import Any

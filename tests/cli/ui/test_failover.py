@@ -1,7 +1,5 @@
 """The live page explains real failures. `--rewrite` renews the pictures in the docs."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

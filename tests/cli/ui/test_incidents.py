@@ -1,7 +1,5 @@
 """How the live page sums up events: incidents, lost members, and whether data was lost."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The live page in Chromium, on islands in this process whose status is made up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from threading import Event
 from typing import Any

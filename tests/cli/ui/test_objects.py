@@ -1,7 +1,5 @@
 """The endpoints for objects and durable actors, on an island in this process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from uuid import UUID

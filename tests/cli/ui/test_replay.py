@@ -1,7 +1,5 @@
 """The JSON endpoints of the page that shows recorded runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.error import HTTPError
 

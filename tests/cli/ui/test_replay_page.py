@@ -1,7 +1,5 @@
 """The page that shows recorded runs, in a browser. `--rewrite` renews docs/replay.png."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace

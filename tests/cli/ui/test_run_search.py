@@ -1,7 +1,5 @@
 """The search for runs on the live page. `--rewrite` renews the picture in the docs."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import UUID
 

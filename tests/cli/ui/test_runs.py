@@ -1,7 +1,5 @@
 """Runs on the live page. `--rewrite` renews the picture in the docs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterator

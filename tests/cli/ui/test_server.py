@@ -1,7 +1,5 @@
 """The server of the pages: who gets a response, and which files it serves."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 import urllib.request

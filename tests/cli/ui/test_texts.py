@@ -1,7 +1,5 @@
 """Users' names and values as text."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

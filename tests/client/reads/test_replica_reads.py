@@ -1,7 +1,5 @@
 """Which citizens a client reads from, and in which order, with citizens that the test controls."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A client whose coordinator and citizens answer as a test says."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A cursor that is offered entries one by one holds no more than its limit."""
 
-from __future__ import annotations
-
 from paxos_ray.client.streams.cursor import Cursor
 from paxos_ray.core.position import Position
 from paxos_ray.procession import END

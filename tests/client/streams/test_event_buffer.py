@@ -1,7 +1,5 @@
 """A watch gets each event once, in order and without gaps, whatever responses arrive."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Watches that share a request get the same events as with requests of their own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Where watches get their events when citizens, or the coordinator, are lost."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

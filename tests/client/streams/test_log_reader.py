@@ -1,7 +1,5 @@
 """Which citizen a log stream reads from after another one has trimmed the next entries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Watching keys with a prefix: only those are delivered."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import uuid

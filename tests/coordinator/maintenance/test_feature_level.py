@@ -1,7 +1,5 @@
 """The feature level of an island on Ray."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

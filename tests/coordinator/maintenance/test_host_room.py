@@ -1,7 +1,5 @@
 """Ray tells whether a new actor waits for the resources of an old one."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

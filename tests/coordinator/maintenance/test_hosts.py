@@ -1,7 +1,5 @@
 """The supervisor of hosts, in a moment that tests on Ray cannot hit."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from itertools import chain, repeat

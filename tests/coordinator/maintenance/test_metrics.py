@@ -1,7 +1,5 @@
 """The metrics of an island, and the files that use them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

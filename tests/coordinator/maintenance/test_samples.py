@@ -1,7 +1,5 @@
 """The samples of an island's rates, latency and lag."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

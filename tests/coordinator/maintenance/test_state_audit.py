@@ -1,7 +1,5 @@
 """Which copy wins an audit, and which citizen is replaced."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

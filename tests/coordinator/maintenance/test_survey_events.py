@@ -1,7 +1,5 @@
 """The health of an island, and the events that follow from the coordinator's surveys."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,8 +1,6 @@
 """Scaling on a real Ray: no call fails under full load, and autoscaling follows the rate of
 reads."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

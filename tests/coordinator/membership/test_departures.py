@@ -1,7 +1,5 @@
 """Which citizens leave when an island shrinks or rebalances, while nodes fail. Runs without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

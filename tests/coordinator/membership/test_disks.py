@@ -1,7 +1,5 @@
 """New citizens go only to nodes whose disks can hold the state."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Seeds draw clusters and their changes. The island's processes follow the choices of `Nodes`."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from functools import partial

@@ -1,7 +1,5 @@
 """Which of the listed citizens a starting coordinator leaves alone until the island is founded."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

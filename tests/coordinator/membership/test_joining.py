@@ -1,7 +1,5 @@
 """How failures and delays of new citizens are handled, without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The leader is moved to the coordinator's node, in one process and with simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Launching, replacing and removing citizens, without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

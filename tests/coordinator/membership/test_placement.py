@@ -1,7 +1,5 @@
 """How nodes for citizens are chosen, without a cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

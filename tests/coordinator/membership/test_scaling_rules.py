@@ -1,7 +1,5 @@
 """The number of citizens that autoscaling chooses for a rate of reads: tables and properties."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Slow citizens and hanging disks, with real citizens in simulated time. Tests set their paces."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

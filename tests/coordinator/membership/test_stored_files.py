@@ -1,7 +1,5 @@
 """On which nodes the citizens of a stored island start again."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

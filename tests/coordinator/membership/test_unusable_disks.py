@@ -1,7 +1,5 @@
 """Citizens leave and avoid a full or unwritable disk, and its alarm lasts. Runs without Ray."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Runs a test with a `LeaderQueue` in an event loop, and adds calls to it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

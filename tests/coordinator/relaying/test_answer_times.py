@@ -1,7 +1,5 @@
 """How soon silence is suspicious, depending on how quickly citizens have responded lately."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

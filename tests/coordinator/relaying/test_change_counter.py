@@ -1,7 +1,5 @@
 """A change wakes all tasks that wait for it. A task that comes late misses no change."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """When a relay opens a line to a citizen, and what it does when the line is closed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from types import SimpleNamespace

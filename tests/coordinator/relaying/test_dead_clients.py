@@ -1,7 +1,5 @@
 """The session of a Ray task or actor ends when its process and all its subprocesses have exited."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

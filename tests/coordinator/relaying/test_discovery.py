@@ -1,7 +1,5 @@
 """How a relay looks for unknown citizens, and what it does if Ray fails to find them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

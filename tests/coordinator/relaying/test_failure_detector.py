@@ -1,7 +1,5 @@
 """Which citizens the failure detector suspects, depending on how their processes respond."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine

@@ -1,7 +1,5 @@
 """The calls that a relay sends to the leader, and which of them it repeats."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

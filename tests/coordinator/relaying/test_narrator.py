@@ -1,7 +1,5 @@
 """The events of failures and governments, and the pauses that they state, in simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """What the events say about a partition, which each relay sees from only one side."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A relay adapts to a slow network. The citizens are real, and time is simulated."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

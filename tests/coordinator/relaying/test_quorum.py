@@ -1,7 +1,5 @@
 """When the loss of the majority is reported, and how callers that wait learn of it."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from types import SimpleNamespace

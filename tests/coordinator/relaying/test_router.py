@@ -1,7 +1,5 @@
 """How often a relay calls citizens, in particular those that do not respond."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

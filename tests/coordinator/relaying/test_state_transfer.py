@@ -1,7 +1,5 @@
 """A coordinator transfers the state to a new citizen, without Ray."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`PendingCalls` between an island and hosts that answer only when a test says so."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any, NamedTuple
 

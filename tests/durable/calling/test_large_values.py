@@ -1,7 +1,5 @@
 """Runs take and return values that are too large for the log, and free them when they go."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

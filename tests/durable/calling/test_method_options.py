@@ -1,7 +1,5 @@
 """The options of methods are declared once, and still behave like keyword parameters."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 from copy import copy

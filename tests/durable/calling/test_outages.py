@@ -1,7 +1,5 @@
 """A step's call of the island waits through an outage, and is never taken for a failure."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

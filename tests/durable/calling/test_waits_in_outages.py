@@ -1,7 +1,5 @@
 """A step that waits for a run during an outage keeps its own timeout, and holds up no other."""
 
-from __future__ import annotations
-
 import paxos_ray
 from paxos_ray.durable.workflows.client import run_waits
 from tests.durable import outside

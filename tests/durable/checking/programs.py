@@ -1,7 +1,5 @@
 """What the checked programs have in common, and a guard against effects of a check."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

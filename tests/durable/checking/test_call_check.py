@@ -1,7 +1,5 @@
 """`check_runs` compares all stored calls with the new signatures."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray import check_runs

@@ -1,7 +1,5 @@
 """No stored call, and no value in a journal, gets a default in place of a renamed field."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray import InvalidArguments, check_runs

@@ -1,7 +1,5 @@
 """`check_runs` lists exactly the runs that a deployment would stop, and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import pickle

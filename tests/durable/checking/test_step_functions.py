@@ -1,7 +1,5 @@
 """A step does not get the outcome of another function of the same name."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

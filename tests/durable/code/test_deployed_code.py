@@ -1,7 +1,5 @@
 """Which code the hosts of durable actors run."""
 
-from __future__ import annotations
-
 import decimal
 import importlib
 import random

@@ -1,7 +1,5 @@
 """A function is known by its place or by its code."""
 
-from __future__ import annotations
-
 import json
 import sys
 from types import ModuleType

@@ -1,7 +1,5 @@
 """A pinned run of an installed application pauses when the package changes, and only then."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from unittest import mock

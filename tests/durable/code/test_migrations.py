@@ -1,7 +1,5 @@
 """A migration is known by its name, and runs once on each state, whichever code comes and goes."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from types import ModuleType

@@ -1,7 +1,5 @@
 """A workflow gets the error of a Ray task as a `RayTaskError`, and as the task's own exception."""
 
-from __future__ import annotations
-
 import errno
 import pickle
 

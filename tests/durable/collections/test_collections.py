@@ -1,7 +1,5 @@
 """`DurableList` and `DurableDict`: what they cost, their limits, and where they meet the rest."""
 
-from __future__ import annotations
-
 import copy
 import gc
 import pickle

@@ -1,7 +1,5 @@
 """The times of cron expressions, above all where clocks change."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 

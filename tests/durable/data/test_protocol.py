@@ -1,7 +1,5 @@
 """What callers and hosts send has names in the code, and is sent as it was in release 0.7."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -1,7 +1,5 @@
 """Env files as people save them, and the option `env_file` on a test island."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Durable actors get new code."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

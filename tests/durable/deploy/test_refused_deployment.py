@@ -1,7 +1,5 @@
 """A group whose first deployment no host could start."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

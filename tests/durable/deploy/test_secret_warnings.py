@@ -1,7 +1,5 @@
 """A deployment names the variables that bring secrets into its pickles."""
 
-from __future__ import annotations
-
 import pytest
 from pydantic import SecretStr
 

@@ -1,7 +1,5 @@
 """Large and numerous things neither stop a group of actors, nor grow without limit."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """When a host sends its commits, and which events replace its reads."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

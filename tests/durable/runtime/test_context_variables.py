@@ -1,8 +1,6 @@
 """Context variables, and with them the precision of decimals, belong to one turn, run or attempt.
 A thread of the host runs many of these, one after the other."""
 
-from __future__ import annotations
-
 import decimal
 import sys
 from contextvars import ContextVar

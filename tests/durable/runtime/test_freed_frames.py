@@ -1,8 +1,6 @@
 """The variables of a function are freed when it returns, without the garbage collector. That counts
 objects, not bytes, so a few frames in a cycle can hold gigabytes."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

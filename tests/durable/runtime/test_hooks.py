@@ -1,7 +1,5 @@
 """The hook of `hosted(around=…)`."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 

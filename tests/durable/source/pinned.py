@@ -1,7 +1,5 @@
 """A pinned run that meets a later release."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray import Source

@@ -1,7 +1,5 @@
 """Applications in a temporary folder, which tests release again and again."""
 
-from __future__ import annotations
-
 import importlib
 import pickle
 import shutil

@@ -1,7 +1,5 @@
 """A store of durable actors with sources, for tests that play its deploying programs."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from typing import Any
 

@@ -16,7 +16,6 @@ from tests.durable.source.projects import stored_bytes
 from tests.support.soon import SOON_S
 
 ORDERS = """
-from __future__ import annotations
 import importlib, importlib.resources, logging, pathlib, pkgutil, paxos_ray, pydantic
 import shop.prices, shop.metrics, helpers
 from concurrent.futures import ThreadPoolExecutor

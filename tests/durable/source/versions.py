@@ -1,7 +1,5 @@
 """Versions of an application that a test imports without an island."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A host's memory for the code that it has loaded."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 

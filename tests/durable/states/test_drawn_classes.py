@@ -1,7 +1,5 @@
 """A few seeds of `drawn_classes`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.durable.drawn_classes import TRAITS, check

@@ -3,8 +3,6 @@
 The tests make such a change between two lines of the package, where Python may switch threads.
 """
 
-from __future__ import annotations
-
 import ast
 import copyreg
 import itertools

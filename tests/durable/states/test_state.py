@@ -2,8 +2,6 @@
 
 # ruff: noqa: B006, RUF012 - these mistakes are the subject
 
-from __future__ import annotations
-
 import gc
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """What comes after the end of a run, a step or an attempt neither piles up nor alters a replay."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

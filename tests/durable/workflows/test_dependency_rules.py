@@ -4,8 +4,6 @@ Each test is one rule, and has a cell for each way. A cell holds the expected ou
 rule does not apply, the reason. The test then checks that the rule indeed has no effect.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A few seeds of `drawn_families`, and faults that it must find."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.island.bulk import Bulk

@@ -1,7 +1,5 @@
 """A few seeds of `drawn_requests`, and bugs that it must find."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.workflows.activation.effects import Effects

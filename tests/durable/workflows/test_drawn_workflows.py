@@ -1,7 +1,5 @@
 """A few seeds of `drawn_workflows`, and faults that it must find."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.steps import stopped_attempts

@@ -1,7 +1,5 @@
 """`on_failure`: one durable message for each failure of a run."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """A start never joins a run that is being cancelled, and `"join_queued"` misses no change."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

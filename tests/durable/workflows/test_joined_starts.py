@@ -1,7 +1,5 @@
 """`options(if_open="join")`: a start returns the actor's open run of that method."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import sys

@@ -1,7 +1,5 @@
 """What a library needs to run in a workflow: an executor, and names for steps with keys."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """A journal records in which processes its attempts have run."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import time

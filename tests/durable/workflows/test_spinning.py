@@ -1,7 +1,5 @@
 """What a method that does not come to rest may cost before its run fails."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """What a test island does for the authors of workflows."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Workflows on a test island."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A store of durable actors in a replica, for tests that play its hosts and its coordinator."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from paxos_ray.machines import LEVEL, encode_pass, encode_raise, value_of

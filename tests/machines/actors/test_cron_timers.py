@@ -1,7 +1,5 @@
 """The store's part of schedules, with hosts that the tests play."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -1,7 +1,5 @@
 """Hosts are replaced without new code."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines import Replica

@@ -1,7 +1,5 @@
 """How a store passes a cancellation on to the children of a run."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

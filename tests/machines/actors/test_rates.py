@@ -1,7 +1,5 @@
 """Rates in the store: downtime, wall clocks that jump, and the rows that starts take."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The store's part in retention and in failures, where a test island cannot show it."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines.actors.runs.idle_actors import CLAIM_GRACE_MS

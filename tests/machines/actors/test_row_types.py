@@ -1,7 +1,5 @@
 """Mypy rejects mixed-up rows where hosts and programs meet the actor store, and mixed-up calls."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

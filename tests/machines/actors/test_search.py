@@ -1,7 +1,5 @@
 """The store's search for runs, compared with a plain filter over all of them."""
 
-from __future__ import annotations
-
 import pickle
 from random import Random
 from sys import maxsize

@@ -1,7 +1,5 @@
 """How the store counts the deaths of a detached step, on both sides of `Feature.STEP_DEATHS`."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines.actors.schema.run_rows import RUNNING, RunRow

@@ -1,7 +1,5 @@
 """The store of durable actors, as far as simulated schedules do not check it."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

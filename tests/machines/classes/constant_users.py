@@ -1,7 +1,5 @@
 """Classes that change or keep class attributes and globals."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """A class that stores the times and ids which its context gives it."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fields and members of changed classes are matched by name, or the upgrade is rejected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Objects share their class where they cannot tell, and otherwise have a copy each."""
 
-from __future__ import annotations
-
 import gc
 import pickle
 import tracemalloc

@@ -1,7 +1,5 @@
 """Methods that change class attributes or globals: this is detected, undone and reported."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

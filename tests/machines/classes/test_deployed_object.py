@@ -1,7 +1,5 @@
 """Objects of users' classes: calls, errors, undoing, snapshots."""
 
-from __future__ import annotations
-
 import pickle
 import random
 from typing import Any

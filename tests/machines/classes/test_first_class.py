@@ -1,7 +1,5 @@
 """Common mistakes in a user's first class: errors name the mistake, its place, and the remedy."""
 
-from __future__ import annotations
-
 import functools
 import threading
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Notifications to objects: governments, session closures, alarms."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

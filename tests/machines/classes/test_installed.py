@@ -1,7 +1,5 @@
 """An upgrade sends the code of installed classes, too, so that it is the same on all nodes."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """An object whose code was compiled by another Python waits until its class is deployed again."""
 
-from __future__ import annotations
-
 import pickle
 from collections import defaultdict
 from typing import Any

@@ -1,7 +1,5 @@
 """Calls have the same results on citizens that have more or less free stack."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The results of calls that change something have a limit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

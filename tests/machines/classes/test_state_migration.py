@@ -1,7 +1,5 @@
 """An upgrade matches moved and renamed classes, and checks the arguments of timers."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from types import ModuleType

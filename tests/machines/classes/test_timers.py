@@ -1,7 +1,5 @@
 """Timers of deployed objects: calls that they have ordered for later."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from typing import Any

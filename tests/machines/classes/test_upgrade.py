@@ -1,7 +1,5 @@
 """An object gets another class and keeps its state, on all replicas alike, or nothing changes."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """`context().now` and `context().uuid()` come from the log, so all replicas and replays agree."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Gives a deployed object another class, also after a move to another Python."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from typing import Any

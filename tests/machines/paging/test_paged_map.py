@@ -1,7 +1,5 @@
 """The mapping in pages behaves like a sorted dict, and its copies are independent."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

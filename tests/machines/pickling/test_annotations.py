@@ -1,7 +1,5 @@
 """Classes with annotations that only Python 3.14 and later accept."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 from typing import Any

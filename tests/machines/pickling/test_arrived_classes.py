@@ -1,7 +1,5 @@
 """Classes that only arrive as arguments refer to the same classes as all other values."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from typing import Any

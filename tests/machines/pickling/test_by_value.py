@@ -1,7 +1,5 @@
 """Functions are pickled with their code."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Exceptions of users' classes, as callers get them."""
 
-from __future__ import annotations
-
 import copy
 import os
 import pickle

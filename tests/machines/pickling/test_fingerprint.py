@@ -1,7 +1,5 @@
 """A fingerprint covers the user's code, but not the parts that libraries generate per process."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

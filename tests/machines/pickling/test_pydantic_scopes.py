@@ -2,8 +2,6 @@
 
 Which it keeps depends on its version, so the gate also runs this file with the oldest one."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import subprocess
@@ -19,7 +17,6 @@ from paxos_ray.machines.pickling import by_value
 SECRET = b"sk-unused"
 
 HEAD = """
-from __future__ import annotations
 import enum, typing
 import paxos_ray, pydantic
 from pydantic import BaseModel, ConfigDict, Field

@@ -1,7 +1,5 @@
 """Digests of values by structure, and fingerprints of classes by code."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

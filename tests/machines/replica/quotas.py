@@ -1,7 +1,5 @@
 """A replica and a growing class, for the tests of quotas."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """The latest events: which are kept for each object, and how missing ones are reported."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

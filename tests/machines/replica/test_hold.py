@@ -1,7 +1,5 @@
 """A replica that is held has no hosts, fires no timers and delivers no messages."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from typing import Any

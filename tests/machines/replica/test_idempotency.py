@@ -1,7 +1,5 @@
 """Calls with idempotency keys, at a replica."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Values in the log, as JSON for other programs."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import UTC, date, datetime, time, timedelta

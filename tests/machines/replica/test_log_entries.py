@@ -1,7 +1,5 @@
 """Entries as readers of the log get them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """Long responses of maps and queues are sent in parts. They are the same as otherwise, or
 rejected."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from types import SimpleNamespace
 from typing import Any

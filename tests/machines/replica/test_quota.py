@@ -1,7 +1,5 @@
 """A replica measures its objects, and rejects growth while the log says that it is full."""
 
-from __future__ import annotations
-
 import pickle
 import tracemalloc
 from datetime import date

@@ -1,7 +1,5 @@
 """The replica: applying, errors as replies, snapshots, digests."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

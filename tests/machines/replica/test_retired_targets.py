@@ -1,7 +1,5 @@
 """Messages to objects and groups that were retired."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """Only the objects concerned are notified that a session ends, with the same results as if all
 were."""
 
-from __future__ import annotations
-
 import pickle
 import random
 from typing import Any

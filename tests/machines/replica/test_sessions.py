@@ -1,7 +1,5 @@
 """Exactly once: the rules of sessions, and attacks on them."""
 
-from __future__ import annotations
-
 import pickle
 import random
 from typing import Any

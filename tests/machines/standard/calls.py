@@ -1,7 +1,5 @@
 """Calls and queries of each kind of standard object, as hypothesis draws them."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """The events that a call must publish, derived from the model's states before and after it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Calls to a rate limiter, on a log whose stamps the tests choose."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines import encode_pass, value_of

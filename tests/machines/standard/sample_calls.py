@@ -1,7 +1,5 @@
 """Valid calls that give each kind of standard object some state."""
 
-from __future__ import annotations
-
 TWICE = {
     "map": [("put", "a", 1, 50, True), ("put", "b", [1], None, False)],
     "lock": [("acquire", 50, True, "x"), ("acquire",)],

@@ -1,7 +1,5 @@
 """Standard objects reject bad input, which then changes nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

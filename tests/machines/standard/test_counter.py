@@ -1,7 +1,5 @@
 """The counter, alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.core.position import Position

@@ -1,7 +1,5 @@
 """Dates, decimals and UUIDs in standard objects, on whole replicas."""
 
-from __future__ import annotations
-
 import pickle
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Objects are created by their first call, which names their kind."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Unconfirmed deliveries, removal and kept results, in the queue and in its model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A map with many keys, in small pages: deletions, expiry and undone calls agree with the model."""
 
-from __future__ import annotations
-
 import pickle
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """A queue with many items: clearing it, and its snapshots."""
 
-from __future__ import annotations
-
 import pickle
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The rules of the rate limiter, on a log whose stamps the tests choose."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Several quotas, settlements, pauses, keys and restarts in the rate limiter's state machine."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from random import Random
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Each standard object agrees with its model, for any calls, session closures and restores."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

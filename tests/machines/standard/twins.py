@@ -1,7 +1,5 @@
 """Drives a machine and its model alike. Results, queries, events and due times must agree."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Ranges and stored rows, compared with a set and a dict. Few keys let their edges meet often."""
 
-from __future__ import annotations
-
 import pickle
 import random
 

@@ -1,7 +1,5 @@
 """Which values are accepted for numbers, strings and flags, and what they are converted to."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import sys

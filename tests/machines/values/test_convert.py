@@ -1,7 +1,5 @@
 """Callers' values are converted to plain values. Errors name the part that cannot be converted."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections import Counter, OrderedDict

@@ -1,7 +1,5 @@
 """The size of a value: its parts, bytes and depth, however it is nested."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Large mappings in snapshots: their pickled form at each feature level, and reading it."""
 
-from __future__ import annotations
-
 import pickle
 from datetime import date
 from decimal import Decimal

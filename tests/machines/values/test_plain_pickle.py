@@ -1,7 +1,5 @@
 """Plain values as bytes: they are read back unchanged, all else is rejected, and no code runs."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

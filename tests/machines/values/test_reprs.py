@@ -1,7 +1,5 @@
 """Values as text: short, and without errors of a user's class."""
 
-from __future__ import annotations
-
 from paxos_ray.machines.values.reprs import (
     describe_argument,
     describe_key,

@@ -1,7 +1,5 @@
 """Dates, times, decimals and UUIDs: their string forms, and when two values are equal."""
 
-from __future__ import annotations
-
 import decimal
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal

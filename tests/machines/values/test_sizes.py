@@ -1,7 +1,5 @@
 """The estimate of a value's memory within one process."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any
 

@@ -5,8 +5,6 @@ access to. Run it in a copy of the tree, as a user that owns no other files. See
 `tests/mutants/README.md`.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

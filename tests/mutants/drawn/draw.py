@@ -1,7 +1,5 @@
 """Generates random mutants with Cosmic Ray's operators, plus one that deletes a statement."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -2,8 +2,6 @@
 
 A probe before each statement of the mutated packages costs far less than tracing all code."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import json

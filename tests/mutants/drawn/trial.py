@@ -1,7 +1,5 @@
 """Chooses the tests for a mutant, and runs them in a forked process until one fails."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import functools

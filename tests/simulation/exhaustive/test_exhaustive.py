@@ -1,7 +1,5 @@
 """The exhaustive search: it visits every state once, and finds the bugs that are planted."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

@@ -2,8 +2,6 @@
 few calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from functools import cache
 from itertools import combinations, permutations

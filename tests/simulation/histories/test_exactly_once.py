@@ -1,7 +1,5 @@
 """Operations are applied exactly once: right histories are accepted, and faults described."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from paxos_ray.core.log import NOTHING, Entry

@@ -1,7 +1,5 @@
 """The search for an order is right on examples, and agrees with trying every order."""
 
-from __future__ import annotations
-
 from importlib import util
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Session guarantees are checked on histories: violations are found, and nothing else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """All scenarios have the output that their files contain. `pytest --rewrite` renews the files."""
 
-from __future__ import annotations
-
 import re
 from difflib import unified_diff
 from pathlib import Path

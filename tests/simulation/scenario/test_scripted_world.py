@@ -1,7 +1,5 @@
 """A scripted world repeats every schedule of a simulated island, from its commands."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.core import request_handlers

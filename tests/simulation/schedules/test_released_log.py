@@ -1,8 +1,6 @@
 """Citizens without the state release their logs before they ask for a snapshot, as they do while
 they copy a state file."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Schedules are reproducible, some of them run here, and failures are reported."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import replace

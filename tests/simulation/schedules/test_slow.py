@@ -1,7 +1,5 @@
 """Islands with slow links and slow processes make progress, because their timeouts grow."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.simulation.schedules import slow

@@ -4,8 +4,6 @@ The checks are: an answer does not reflect less than the session has seen before
 state at the position that comes with it.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

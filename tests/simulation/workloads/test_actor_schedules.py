@@ -1,7 +1,5 @@
 """Durable actors keep their promises under the faults of many seeds."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Simulated clients of counters get correct results, and planted bugs are found."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

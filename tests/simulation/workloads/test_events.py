@@ -1,7 +1,5 @@
 """All citizens publish the same events, and it is detected if they do not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """No limit is exceeded, no permit leaks and no run starves, under the faults of many seeds."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.simulation import Tally, Workload, run_schedule

@@ -1,7 +1,5 @@
 """Simulated clients of replicated objects get correct results, and planted bugs are found."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, NamedTuple
 

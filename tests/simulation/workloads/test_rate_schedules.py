@@ -1,7 +1,5 @@
 """Clients receive no more than a limiter's rate in any period, whatever the faults."""
 
-from __future__ import annotations
-
 from paxos_ray.simulation import Tally, Workload, run_schedule
 from paxos_ray.simulation.workloads.rate_schedule import KEYS, RATE
 

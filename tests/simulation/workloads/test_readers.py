@@ -1,7 +1,5 @@
 """Sessions that read at any citizen get correct results, and planted bugs are found."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

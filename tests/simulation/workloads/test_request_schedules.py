@@ -1,7 +1,5 @@
 """Simulated requests get only committed replies, and joins give one run."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.simulation import Tally, Workload, run_schedule

@@ -1,7 +1,5 @@
 """Only idle actors and old failed runs expire, and each failure has one message."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.simulation import Tally, Workload, run_schedule

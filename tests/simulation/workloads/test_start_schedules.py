@@ -1,7 +1,5 @@
 """A run that has to wait does nothing, even if its limit comes during its start."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.host.turns.turns import Turns

@@ -1,7 +1,5 @@
 """A replica on a state file equals one in memory, through checkpoints, crashes and joins."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.simulation import Tally, Workload, run_schedule

@@ -1,7 +1,5 @@
 """Chosen events alongside a simulated run that waits for a signal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

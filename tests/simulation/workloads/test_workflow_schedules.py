@@ -1,7 +1,5 @@
 """Workflows keep their promises under the faults of many seeds."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

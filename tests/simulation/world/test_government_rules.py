@@ -1,7 +1,5 @@
 """Changes that the core makes are recognized by name, and others are rejected."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

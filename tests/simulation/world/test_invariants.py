@@ -1,7 +1,5 @@
 """Each checker detects a forged history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The network loses, duplicates, blocks and delays single messages as configured."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Classes with one flaw each, which the test mode must find."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

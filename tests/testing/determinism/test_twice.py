@@ -2,8 +2,6 @@
 has it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import subprocess

@@ -1,7 +1,5 @@
 """Each host of a test island has its own session, which outlives it as a process's session does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """An island in this process behaves like a real one, and lets a test control time and faults."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import subprocess

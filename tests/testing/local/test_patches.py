@@ -1,7 +1,5 @@
 """The hosts of a test island call the test's own mocks, although they run copies of its code."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from unittest import mock

@@ -9,8 +9,6 @@ From then on, the query is like any other query on a copy. Its reply waits for t
 activation that it observed: rule "confirmed queries".
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial

@@ -10,8 +10,6 @@ them by then, the query is *overtaken* and runs again on a new copy (see `item_r
 `live=True` first waits for a copy of the run's own `self` (see `live_queries`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace

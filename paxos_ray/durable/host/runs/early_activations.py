@@ -18,8 +18,6 @@ of the first activation may take effect: rule "confirmed starts".
 An overruled run is unloaded and then read from the store like any other run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ otherwise grow without bound. A waiting run still records its steps' outcomes an
 or moved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos_ray.durable.host.slots import ActiveRun, Actor

@@ -5,8 +5,6 @@ a time. It also tells the host whether the run is *blocked*. A blocked run occup
 its method is not called until the store admits it under `max_runs` and sends it a message.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ Only a replay can change a run's code, and a replay would repeat the running ste
 handover, the run therefore starts no new steps until the running ones have finished.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn

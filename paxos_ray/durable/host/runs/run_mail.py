@@ -7,8 +7,6 @@ by the turn that will start the run. Every message stays in the store until a co
 consumed, so none are lost if a host dies.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from dataclasses import replace

@@ -6,8 +6,6 @@ run was queued, a message may start a run even though its method is not a workfl
 code. Such a message must never run as a plain method: rule "starts wait for their code".
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from functools import partial

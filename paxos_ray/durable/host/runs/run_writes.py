@@ -6,8 +6,6 @@ note never changes the run's state. A *permit* request asks whether an attempt m
 step's limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos_ray.durable.host.slots import ActiveRun, Actor

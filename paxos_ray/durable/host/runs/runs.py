@@ -14,8 +14,6 @@ See `durable.workflows` for the replay rules. Other modules handle the rest of a
 `live_queries`, `growing_runs` for a full island, and `moving_runs` for code changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

@@ -5,8 +5,6 @@ moved. The host's permit reports can therefore go in any commit, and they are re
 outcome is unknown. See `actors.limits` for the store's side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import takewhile
 from typing import Final

@@ -6,8 +6,6 @@ end, or for space on the island. The host's driver calls the step's function. Th
 run event, which the next activation adds to the journal.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial

@@ -6,8 +6,6 @@ the chain of steps and methods waiting for it. The deepest running step then alw
 for the steps that it waits for.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

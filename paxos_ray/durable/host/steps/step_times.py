@@ -1,7 +1,5 @@
 """Tracks how long a host's steps usually take. This is a pure object and is not persisted."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final

@@ -6,8 +6,6 @@ handover, a retry of its run and, under the rule "cleanup waits", the run's next
 it is *abandoned*. Only an undo waits until the attempt actually ends: the rule "undo waits".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

@@ -9,8 +9,6 @@ that they in turn are waiting for.
 A hint affects only when work starts. It is not stored, and it expires unless it is repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

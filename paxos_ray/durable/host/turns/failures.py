@@ -4,8 +4,6 @@ A call or message that cannot run ends with a `failure`. A run is treated more c
 steps have had side effects: it is `paused`, and can resume once the cause is fixed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from paxos_ray.durable.data.protocol import NO_RESULT, encode_error

@@ -4,8 +4,6 @@ Any of them may have killed the host. If they ran together, the next crash would
 of them, and harmless turns would be abandoned along with the real cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

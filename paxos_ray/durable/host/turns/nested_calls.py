@@ -6,8 +6,6 @@ prioritizes everything ahead of the call. If it runs out of threads anyway, it r
 one by one until its turns make progress again.
 """
 
-from __future__ import annotations
-
 from paxos_ray.durable.host.slots import Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.failures import failure

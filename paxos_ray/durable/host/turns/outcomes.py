@@ -4,8 +4,6 @@ All of a turn's rows go into one batch, so its state, reply, timers and messages
 atomically. Only item drafts are sent ahead. See `actors.items`.
 """
 
-from __future__ import annotations
-
 import pickle
 from bisect import bisect_left
 from collections.abc import Iterator

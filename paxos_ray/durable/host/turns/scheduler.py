@@ -7,8 +7,6 @@ Those turns also have a limit. If they are stuck at that limit, calls are reject
 makes progress again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

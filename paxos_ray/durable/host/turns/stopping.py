@@ -3,8 +3,6 @@
 Their effects are ordinary outcomes, which take effect when they are committed.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import deque
 from functools import partial

@@ -10,8 +10,6 @@ Harmless turns become suspicious along with the real cause, so turns that alread
 one at a time. See `isolation`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -4,8 +4,6 @@ A run needs several consecutive commits, and each waits for the previous one. If
 contained thousands of another tenant's turns, the run would take as long as the entire burst.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Final

@@ -4,8 +4,6 @@
 `TurnControl` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

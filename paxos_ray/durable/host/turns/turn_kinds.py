@@ -5,8 +5,6 @@ finds that they start a run. The last becomes an `ACTIVATION` when its run consu
 methods perform these transitions.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 

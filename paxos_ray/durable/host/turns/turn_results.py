@@ -6,8 +6,6 @@ commit. A cancelled turn is therefore rolled back simply by dropping its outcome
 These types are never stored or sent directly, so fields can be added freely.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 

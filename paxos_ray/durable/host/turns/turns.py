@@ -18,8 +18,6 @@ Less common paths have their own modules: `actor_reads`, `queries_on_copies`, `s
 `nested_calls`, `placeholders`, and `runs` for workflows.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace

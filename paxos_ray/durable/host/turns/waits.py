@@ -38,8 +38,6 @@ Forgetting a slot ends all of its actors' waits by dropping the actors. The wait
 answered.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

@@ -1,7 +1,5 @@
 """Admits runs beyond `max_runs` if other runs wait for them (rule "awaited runs pass")."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

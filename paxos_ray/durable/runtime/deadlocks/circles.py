@@ -5,14 +5,12 @@ host follows the wait-for graph from host to host. If two searches lead back thr
 the cycle is real, and the queued call fails without running.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import set_outcome
@@ -24,8 +22,6 @@ from paxos_ray.machines.errors import CircularCall
 from paxos_ray.wire import calls
 from paxos_ray.wire.calls import Call
 from paxos_ray.wire.requests import ReportWaits, Request
-
-A = TypeVar("A")
 
 SUSPECT_AFTER_S: Final = 0.2
 """How long a method waits for another actor before the first check. The interval then doubles."""
@@ -88,7 +84,7 @@ class HostFinder:
         self._client = client
         self._routes: dict[str, list[str]] = {}
 
-    async def ask(self, actor: ActorName, call: Call[A]) -> A:
+    async def ask[A](self, actor: ActorName, call: Call[A]) -> A:
         """Call a method of the actor's host."""
         group, key = actor
         if group not in self._routes:
@@ -100,7 +96,7 @@ class HostFinder:
         self._client.link.hosts.ask(host, *call, partial(set_outcome, answer))
         return await answer
 
-    async def request(self, actor: ActorName, request: Request[A]) -> A:
+    async def request[A](self, actor: ActorName, request: Request[A]) -> A:
         """Send a request to the actor's host and return the response."""
         answer: A = await self.ask(actor, calls.request(*request.plain()))
         return answer
@@ -108,7 +104,7 @@ class HostFinder:
 
 async def follow_waits(
     client: Client, starts: Iterable[ActorName], is_complete: bool = False
-) -> AsyncGenerator[tuple[list[Origin], list[ActorName]], None]:
+) -> AsyncGenerator[tuple[list[Origin], list[ActorName]]]:
     """Search the wait-for graph breadth first.
 
     For each actor, yields the path of turns that leads to it, ending with its own turn, and the

@@ -1,7 +1,5 @@
 """Tells hosts which of their actors this host is waiting for. See `host.turns.awaited`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Detects a step that waits for a run that is queued behind the step's own limit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The code does no I/O, so the simulator can run it too.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

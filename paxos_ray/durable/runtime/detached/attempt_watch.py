@@ -4,8 +4,6 @@ Everything the watch relies on is in the store, so any later host can take over.
 through `Ask` and `StepProcess`, so the simulator can run it too.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -11,8 +11,6 @@ leave a node that Ray is draining. `AttemptReports` makes these decisions, and t
 the threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import threading

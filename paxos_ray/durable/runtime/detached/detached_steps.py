@@ -10,8 +10,6 @@ work is still running elsewhere. That work is an earlier attempt's process or, f
 *callees* of stopped attempts: the runs and calls that they were waiting for (rule "undo waits").
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

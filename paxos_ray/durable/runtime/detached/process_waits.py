@@ -6,8 +6,6 @@ the time it is used, but the second report to arrive after a request must have b
 that request. Cycle detection therefore waits for the second report.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field

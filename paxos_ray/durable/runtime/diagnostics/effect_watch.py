@@ -4,8 +4,6 @@ The watch is a profile function. An audit hook would miss connections that are a
 could never be removed.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Warns when a step returns while holding something owned by its process's session."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Prepares method errors for their callers, adding advice about common mistakes."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reports mistakes that a host finds while running user code."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextlib import suppress

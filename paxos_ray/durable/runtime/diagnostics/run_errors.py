@@ -6,8 +6,6 @@ different code is deployed. If its code cannot load a signal, only that signal i
 becomes a dead message, and the run continues.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Sequence

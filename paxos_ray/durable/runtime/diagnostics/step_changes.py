@@ -3,8 +3,6 @@
 A method is suspended between activations, so any change during that time comes from a step.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterator
@@ -13,9 +11,7 @@ from dataclasses import is_dataclass
 from functools import partial
 from itertools import islice
 from types import FunctionType
-from typing import Any, Final
-
-from typing_extensions import override
+from typing import Any, Final, override
 
 from paxos_ray import real_time
 from paxos_ray.durable.host.slots import Turn

@@ -9,8 +9,6 @@ A class with `shared_loop` instead runs all its coroutines in one process-wide l
 `process_loop`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import weakref

@@ -4,8 +4,6 @@ Each turn has its own loop, so a blocking turn does not delay others. See `proce
 alternative.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ The loop lives as long as the process, like the global clients that are bound to
 island, all hosts and their replacements therefore share the same loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

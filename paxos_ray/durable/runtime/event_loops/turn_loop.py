@@ -4,11 +4,8 @@ The standard asyncio loop uses three, so a few hundred methods that only sleep o
 exhaust the usual open-file limit. The methods overridden here are private to asyncio.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
-import sys
 import threading
 import warnings
 from collections.abc import Callable
@@ -21,9 +18,6 @@ _Loop: Any = asyncio.SelectorEventLoop
 
 def new_loop() -> asyncio.AbstractEventLoop:
     """Create an event loop for turns."""
-    if sys.version_info < (3, 14):  # subprocesses need the policy's child watcher
-        if not isinstance(asyncio.get_event_loop_policy(), asyncio.DefaultEventLoopPolicy):
-            return real_time.unfreeze(asyncio.new_event_loop())
     return real_time.unfreeze(_TurnLoop())
 
 

@@ -5,8 +5,6 @@ nothing. Records are emitted in a separate thread because a handler may send ema
 block the host.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

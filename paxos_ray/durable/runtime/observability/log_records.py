@@ -3,8 +3,6 @@
 The context is read only when a record is created, so calls that do not log have no overhead.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ All runs in a host share these streams, and `print` writes a line in several pie
 output is buffered until the line is complete. Output from other code passes through unchanged.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Describes what a host is doing. See `HostActivity`."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from math import inf

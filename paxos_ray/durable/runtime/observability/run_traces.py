@@ -4,8 +4,6 @@ Spans are derived from journal entries, following the rules "stored starts", "sp
 commits" and "silent replays".
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """A host's open spans, and the thread that ends and exports them."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Replays a run and checks whether new code would interpret its journal differently."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Loads code from earlier deployments for the runs that are pinned to it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import lru_cache

@@ -4,8 +4,6 @@ A factory such as `uuid4` returns a different value each time, so replays use th
 run without a record may have received the `Field` objects themselves, and must replay that way.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Sequence
 from typing import Any, Final

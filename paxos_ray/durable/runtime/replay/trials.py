@@ -1,7 +1,5 @@
 """Helpers for trying other code on a run without side effects (rule "fit comes first")."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy

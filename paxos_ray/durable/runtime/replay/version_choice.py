@@ -12,8 +12,6 @@ changes only if the code *fits*, meaning that it can replay the journal (rule "f
 Otherwise, a run that was being moved keeps its code, and any other run pauses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

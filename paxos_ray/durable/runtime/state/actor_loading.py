@@ -10,8 +10,6 @@ time. Instead, the migrations run as a *trial* on a copy of the actor, and the h
 stores it, unless the migrations had other effects (rule "one migrated copy").
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import partial
@@ -79,7 +77,7 @@ def load_actor(runner: LoadingRunner, turn: Turn, instance: Instance, stored: by
         return ActorMigration(runner, turn, stored).load_into(instance)
     try:
         instance.object = runner.code.load(state, actor.version, is_copy=actor.is_copy)
-    except (MigrationFailed, TurnCancelled):
+    except MigrationFailed, TurnCancelled:
         raise
     except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
         raise _cannot_load(runner.code, error) from None
@@ -138,7 +136,7 @@ class ActorMigration:
         migrate = partial(self._migrate, instance)
         try:
             instance.object = code.load(self._state, version, migrate, is_copy=is_copy)
-        except (MigrationFailed, TurnCancelled):
+        except MigrationFailed, TurnCancelled:
             raise
         except BaseException as error:  # noqa: BLE001 - unpickling can raise anything
             self._runner.on_failed_migration(self._migrations[-1].digest, format_redacted(error))

@@ -1,7 +1,5 @@
 """Limits on what a turn can store. A turn that exceeds one is rolled back."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace

@@ -1,16 +1,12 @@
 """Caches migration results that queries cannot store (rule "one migrated copy")."""
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
-
-from typing_extensions import override
+from typing import Any, Final, NamedTuple, override
 
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.host.slots import Actor

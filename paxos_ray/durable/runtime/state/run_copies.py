@@ -4,8 +4,6 @@ Nothing here modifies the run. Its steps keep running during the copy, and so do
 copying turn is cancelled. See `host.queries.live_queries`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Builds the outcome after a method returns: pickles the actor and checks the changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ However, each wait passes a future with an `object_ref` attribute to `asyncio.wr
 asks the loop to create another future.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ This is part of the rule "undo waits". An asked run may itself be waiting for th
 as when a child asks its parent. The reply would then never come, so the undo starts with a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress

@@ -6,8 +6,6 @@ which released programs read in their undos. An undo that cancels any run needs 
 undos keep waiting, and their run's status says why.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, suppress
 from math import inf

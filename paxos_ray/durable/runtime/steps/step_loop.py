@@ -1,7 +1,5 @@
 """The event loop that runs step coroutines."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -5,8 +5,6 @@ retried, and otherwise an `ERROR`, which the workflow method receives. The decis
 the process that has the exception, because the step's `retry_on` needs the exception object.
 """
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import Future
 from contextlib import suppress

@@ -14,8 +14,6 @@ incomplete, and the attempt counts as cancelled. If it is still running after th
 period*, `grace_s`, it is abandoned (`is_abandoned`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import decimal
 import inspect

@@ -6,8 +6,6 @@ period. A handle call will be applied regardless, so the attempt keeps waiting f
 is recorded as late.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

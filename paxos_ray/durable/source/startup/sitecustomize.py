@@ -24,16 +24,16 @@ class PackageFinder:
         self._folder = os.getenv(FOLDER_VARIABLE, "")
         self._packages = os.getenv(PACKAGES_VARIABLE, "").split()
 
-    def find_spec(self, name: str, path: object, target: object = None) -> "ModuleSpec | None":
+    def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
         """Return the spec of a top-level application package, or None for other modules."""
         return PathFinder.find_spec(name, [self._folder]) if name in self._packages else None
 
-    def find_distributions(self, context: object = None) -> "list[object]":
+    def find_distributions(self, context: object = None) -> list[object]:
         """Return the deployed metadata for a lookup by name from `importlib.metadata`."""
         return distributions_in(self._folder, context)
 
 
-def distributions_in(folder: str, context: object, name: "str | None" = None) -> "list[object]":
+def distributions_in(folder: str, context: object, name: str | None = None) -> list[object]:
     """Find distributions by name in a directory, unless the search specifies its own path."""
     from importlib.metadata import DistributionFinder, MetadataPathFinder
 

@@ -4,8 +4,6 @@ The journal records each replacement as a patch. Every release preserves patches
 them, so a replacement is applied once, and adding one to the code never pauses a run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The effects that a host must apply after activating a run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from paxos_ray.durable.data.effects import Outgoing

@@ -10,8 +10,6 @@ There is no way to know whether the method handled a signal, so an apparently mi
 causes a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -5,9 +5,7 @@ and cancelled, and which messages it sent. Storing the two together lets a repla
 code still reacts the same way, and tells it which messages were already sent.
 """
 
-from __future__ import annotations
-
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from paxos_ray.durable.data.effects import Outgoing
 from paxos_ray.durable.data.values import MESSAGE_BYTES
@@ -15,8 +13,6 @@ from paxos_ray.durable.workflows.activation.drafts import REPLACED, Replacement
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.errors import TooLarge
-
-T = TypeVar("T")
 
 _MAX_SENT_BYTES: Final = 2 * MESSAGE_BYTES  # everything sent must fit in one commit
 
@@ -115,7 +111,7 @@ def fields_for_began(began: list[Attempt], version: int) -> EntryFields:
     return fields
 
 
-def take_all(items: list[T]) -> tuple[T, ...]:
+def take_all[T](items: list[T]) -> tuple[T, ...]:
     """Clear a list and return its items."""
     taken = tuple(items)
     items.clear()

@@ -1,7 +1,5 @@
 """The steps of a loaded run that await their next attempt. Part of `Execution`."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from itertools import count

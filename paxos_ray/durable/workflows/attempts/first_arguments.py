@@ -1,7 +1,5 @@
 """Gives every attempt of a step the same arguments, as it would get after a crash."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import suppress
 from functools import partial

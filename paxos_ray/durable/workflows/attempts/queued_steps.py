@@ -1,7 +1,5 @@
 """The steps of a loaded run that are waiting for a limit. Part of `Execution`."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 

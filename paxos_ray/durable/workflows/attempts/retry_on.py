@@ -3,16 +3,14 @@
 Evaluating it runs user code, so the host does so without holding its lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import iscoroutinefunction
-from typing import Any, TypeAlias
+from typing import Any
 
 from paxos_ray.machines.errors import format_error
 from paxos_ray.wire.errors import InvalidArgument
 
-RetryOn: TypeAlias = type[BaseException] | tuple[type[BaseException], ...] | Callable[[Any], object]
+type RetryOn = type[BaseException] | tuple[type[BaseException], ...] | Callable[[Any], object]
 
 
 def checked_retry_on(retry_on: Any) -> Any:

@@ -6,8 +6,6 @@ these and adds orders to the activation's commit to save or free them. Everythin
 passes through `entry_for`, which decides what to write to the journal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from paxos_ray.durable.workflows import journal

@@ -1,7 +1,5 @@
 """Detached step options, and the orders that a host sends the store about attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Any, Final

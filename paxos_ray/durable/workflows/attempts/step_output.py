@@ -1,7 +1,5 @@
 """Buffers an attempt's output while the island is full (rule "steps wait for room")."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -3,8 +3,6 @@
 This is half of the rule "undo waits". `StoppedAttempts` implements the other half.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import islice, starmap, takewhile

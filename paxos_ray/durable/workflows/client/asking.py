@@ -5,8 +5,6 @@ hosts as a call, because it proves no deadlock: a parent that waits for its chil
 child from another task. The timeout resolves the cycles that are real.
 """
 
-from __future__ import annotations
-
 import pickle
 import secrets
 from collections.abc import Collection
@@ -240,7 +238,7 @@ class Asking:
         """Return the reply if it is now committed, or raise `TimedOut` with the reason."""
         try:
             found = await self._waiter.ask(query, ANSWER_S)
-        except (TimedOut, Overloaded):
+        except TimedOut, Overloaded:
             reason = "The island is not responding"
         else:
             if isinstance(found, bytes):

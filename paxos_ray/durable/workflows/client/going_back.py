@@ -6,8 +6,6 @@ undone those calls, the run silently continues without their effects. This modul
 advance which work would be kept, so that the user can be warned.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 from typing import Final, NamedTuple

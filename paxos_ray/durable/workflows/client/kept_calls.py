@@ -1,7 +1,5 @@
 """Finds work that a retry from a step will skip, even though it may have been undone."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Finds the latest valid value in the tail of a run's output."""
 
-from __future__ import annotations
-
 import pickle
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the parent and the children of a run."""
 
-from __future__ import annotations
-
 from itertools import starmap
 from sys import maxsize
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ through `continue_as_new`. A host that predates requests therefore sees a signal
 receives, and leaves it unread for its successor. Requests also never reach `receive`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final

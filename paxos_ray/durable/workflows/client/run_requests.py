@@ -13,15 +13,13 @@ responsible for a child's failure once it has seen it. See `machines.actors.runs
 these rules.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from sys import maxsize
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, cast
 
 from paxos_ray.client import program_waits
 from paxos_ray.client.flow_control import CALL_BYTES
@@ -83,9 +81,6 @@ from paxos_ray.wire.errors import (
     PaxosError,
 )
 from paxos_ray.wire.large_values import Content
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 log = logging.getLogger("paxos_ray")
 
@@ -499,7 +494,7 @@ class RunRequests:
         )
         return send_with_turn(self._client, message)
 
-    def _operation(
+    def _operation[**P, T](
         self,
         method: Callable[Concatenate[Store, Context, str, str, P], T],
         /,
@@ -512,6 +507,6 @@ class RunRequests:
             note_use(self._client, group)
         return change_of(group, method, actor, id, *args, **kwargs)
 
-    async def _write(self, operation: Change[T]) -> T:
+    async def _write[T](self, operation: Change[T]) -> T:
         """Write a change. All except messages pass through here, so a subclass can guard them."""
         return await self._waiter.write(operation)

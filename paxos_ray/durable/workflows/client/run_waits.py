@@ -9,13 +9,11 @@ A wait inside a durable actor is also reported to the calling context. This lets
 the awaited run and detect runs that wait for each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos_ray.client import blocking, program_waits
 from paxos_ray.client.client import Client
@@ -51,8 +49,6 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import UnknownRun
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.wire.errors import TimedOut
-
-T = TypeVar("T")
 
 
 class EndWait:
@@ -246,7 +242,7 @@ async def _is_done_within(future: Future[Any], limit_s: float) -> bool:
     return future.done()
 
 
-def submit_wait(client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) -> Future[T]:
+def submit_wait[T](client: Client, name: RunName, waiting: Coroutine[Any, Any, T]) -> Future[T]:
     """Schedule a wait on the shared loop and report it to the calling context or program."""
     future = asyncio.run_coroutine_threadsafe(waiting, shared_loop())
     if program_waits.is_recording:

@@ -1,7 +1,5 @@
 """Searches a group's runs for `Actors.runs`, the CLI and the live page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta, tzinfo
 from reprlib import repr as short_repr

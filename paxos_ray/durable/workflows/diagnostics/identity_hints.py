@@ -1,8 +1,5 @@
 """Tells users which arguments keep a replay from recognizing a step."""
 
-from __future__ import annotations
-
-import inspect
 import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -21,6 +18,7 @@ from paxos_ray.durable.workflows.replay.step_identity import (
 )
 from paxos_ray.durable.workflows.steps import Step
 from paxos_ray.handles.sending import Call
+from paxos_ray.machines.pickling.annotations import signature_of
 
 log = logging.getLogger("paxos_ray")
 
@@ -86,7 +84,7 @@ def describe_argument(call: Call, number: int) -> str:
     if number > len(args):
         return f"the argument `{sorted(kwargs)[number - len(args) - 1]}`"
     with suppress(TypeError, ValueError):  # the signature is missing or does not match
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         for name, value in signature.bind_partial(*range(1, number + 1)).arguments.items():
             if value == number:
                 return f"the argument `{name}`"
@@ -136,8 +134,8 @@ def _arguments(call: Any) -> Iterator[tuple[str, Any]]:
     if not isinstance(call, partial):
         return
     try:
-        named = inspect.signature(call.func).bind(*call.args, **call.keywords).arguments
-    except (TypeError, ValueError):  # the signature is missing or does not match
+        named = signature_of(call.func).bind(*call.args, **call.keywords).arguments
+    except TypeError, ValueError:  # the signature is missing or does not match
         named = {str(number): value for number, value in enumerate(call.args, 1)} | call.keywords
     yield "the step's function", call.func
     for name, value in named.items():

@@ -1,7 +1,5 @@
 """Finds the processes that hold a run's logs, and the mark that identifies its records."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The mark goes at the end so that log agents still recognize the application's fo
 a JSON object, the mark is added as a field so that the line remains valid JSON.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -54,5 +52,5 @@ def _marked(line: bytes, mark: bytes) -> bytes:
 def _is_json_object(line: bytes) -> bool:
     try:
         return line.startswith(b'{"') and line.endswith(b"}") and bool(json.loads(line))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False

@@ -1,7 +1,5 @@
 """Warnings for steps that use another island, whose store knows nothing about their run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ stop, an ID that the caller expects to be free can still belong to the old run. 
 the caller's process and uses ordinary queries, so it works for any client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

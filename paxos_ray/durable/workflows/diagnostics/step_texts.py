@@ -1,7 +1,5 @@
 """Describes the steps that a run is waiting for, for its status and for errors."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import islice
 from typing import Final

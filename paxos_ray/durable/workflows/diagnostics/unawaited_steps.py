@@ -4,8 +4,6 @@ A step's coroutine may be stored and awaited days later, so an unstarted corouti
 necessarily a mistake. It becomes one when the last reference is dropped or the method returns.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from inspect import CORO_CREATED, getcoroutinestate

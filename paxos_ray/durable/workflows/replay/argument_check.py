@@ -1,7 +1,5 @@
 """Compares the object arguments of steps and messages with the journal (rule "same content")."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections import Counter

@@ -3,8 +3,6 @@
 Version 2 journals depend on the values that this module returns.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from array import array
 from typing import Any, Final, NamedTuple

@@ -8,8 +8,6 @@ timestamp therefore does not mask the other fields, and a class can gain or lose
 of a small dict or tuple within a field also count as fields.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import ChainMap, UserDict, UserList, UserString, defaultdict, deque
 from collections.abc import Iterable

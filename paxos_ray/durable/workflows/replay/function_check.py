@@ -5,8 +5,6 @@ function origins of the first step with each name under that name. If a later st
 they are stored under its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from functools import lru_cache
 from typing import Any, Final

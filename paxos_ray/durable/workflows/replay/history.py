@@ -3,8 +3,6 @@
 A retry appends one entry and removes none, so this module is where it takes effect.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001 - this module is part of `Execution`
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container
 from contextlib import suppress

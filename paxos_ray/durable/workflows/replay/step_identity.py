@@ -3,8 +3,6 @@
 Journals store these names and digests, so every release must compute the same ones.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import dis
 from binascii import crc_hqx

@@ -9,8 +9,6 @@ Only the lanes' turns are stored. The queue's other tables are derived from the 
 waiting runs and steps. `refresh` keeps them in sync, one tenant and limit at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple

@@ -3,8 +3,6 @@
 Usage consists of started runs, permits for step attempts, and recent starts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from sys import maxsize
 from typing import Any, Final

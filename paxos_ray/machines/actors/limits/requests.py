@@ -6,8 +6,6 @@ receives an *offer*, which reserves that capacity and wakes its run. The run the
 attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 
 from paxos_ray.machines.actors.limits.admission import AdmissionQueue

@@ -1,7 +1,5 @@
 """Admission for runs: tracks which ones wait for `max_runs` or count toward it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,19 +1,17 @@
 """Limits the size of the store's responses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 LOAD_BYTES: Final = 1 << 20
 """The approximate maximum size of a response."""
 
 ROW_BYTES: Final = 100  # per-row overhead in a response
 
-T = TypeVar("T")
 
-
-def take(values: Iterable[T], size_of: Callable[[T], int], left: int) -> tuple[list[T], bool, int]:
+def take[T](
+    values: Iterable[T], size_of: Callable[[T], int], left: int
+) -> tuple[list[T], bool, int]:
     """Take values until their total size reaches `left`.
 
     Returns the values taken, whether the input was exhausted, and their total size.

@@ -10,8 +10,6 @@ Most commits contain only a few kinds of rows, so each kind is a named field tha
 empty. The order in which they are applied is part of the feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any, Final

@@ -11,10 +11,7 @@ actors, callers first ask the host to forcibly delete the actor, which removes a
 that, even a query creates a new actor. The new actor is kept unless it has a run or messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TypeVar
 
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms
@@ -44,8 +41,6 @@ from paxos_ray.machines.standard.base import first
 from paxos_ray.machines.standard.method_spec import change, since
 from paxos_ray.machines.standard.table import span
 from paxos_ray.machines.values.argument_kinds import TEXT
-
-K = TypeVar("K")
 
 
 class ErasureMethods(StoreBase):
@@ -174,5 +169,5 @@ class ErasureMethods(StoreBase):
         self._runs.delete(context, run)
 
 
-def _next_keys(rows: Iterable[tuple[K, object]]) -> list[K]:
+def _next_keys[K](rows: Iterable[tuple[K, object]]) -> list[K]:
     return [key for key, _ in first(rows, ERASED_PER_ENTRY)]

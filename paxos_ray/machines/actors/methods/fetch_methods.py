@@ -9,8 +9,6 @@ slot. In any other epoch it returns None, because another host may have changed 
 would make the pages of one read inconsistent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from sys import maxsize
 from typing import TYPE_CHECKING, Any

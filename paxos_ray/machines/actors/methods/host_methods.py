@@ -1,7 +1,5 @@
 """Store operations for deployments and hosts."""
 
-from __future__ import annotations
-
 from math import inf
 
 from paxos_ray.machines.actors.methods.base import StoreBase

@@ -1,7 +1,5 @@
 """Store operations for listing and inspecting actors."""
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import Final
 

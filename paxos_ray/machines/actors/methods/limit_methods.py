@@ -1,7 +1,5 @@
 """Store operations for limits. All of them are idempotent."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from sys import maxsize

@@ -1,7 +1,5 @@
 """Store operations for waiting and dead messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos_ray.machines.actors.methods.parent_links import ParentLinks

@@ -9,8 +9,6 @@ appear in old logs and among the waiting messages in old states. Their names, pa
 results and errors are frozen, and they gain no options.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.actors.methods.commit_methods import CommitMethods

@@ -4,8 +4,6 @@ A start, a message or a commit can create a child whose parent is in another gro
 reads the island's other stores. It never changes them. See `families` for the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from paxos_ray.machines.actors.methods.base import StoreBase

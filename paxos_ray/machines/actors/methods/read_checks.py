@@ -1,7 +1,5 @@
 """Checks a host's reads against this replica's rows before accepting its commit."""
 
-from __future__ import annotations
-
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.rows import (

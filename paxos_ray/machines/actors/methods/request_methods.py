@@ -1,7 +1,5 @@
 """The operations that send a request to a run and read its reply. See `runs.open_requests`."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from paxos_ray.machines.actors.methods.base import LARGE_VALUE, StoreBase

@@ -3,8 +3,6 @@
 See `dependencies` for the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Store operations that read deployed source files."""
 
-from __future__ import annotations
-
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, take
 from paxos_ray.machines.actors.methods.base import StoreBase
 from paxos_ray.machines.actors.schema.rows import Plain, plain

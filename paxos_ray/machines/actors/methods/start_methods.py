@@ -9,8 +9,6 @@ Each option is a named field of `start_run`, implemented by one private method.
 `durable.workflows.starting` fills in the fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import filterfalse
 from typing import Any

@@ -1,7 +1,5 @@
 """Idempotent store operations for checkpoints and detached step processes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.methods.base import StoreBase

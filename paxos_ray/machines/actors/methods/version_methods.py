@@ -1,7 +1,5 @@
 """Store operations for the code versions of runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Only runs with attributes have a row. A child that a message will start already 
 its link, while the message is waiting (see `families`).
 """
 
-from __future__ import annotations
-
 from paxos_ray.machines.actors.schema.attribute_rows import NO_ATTRIBUTES, RunAttributes
 from paxos_ray.machines.actors.schema.run_rows import RunKey
 from paxos_ray.machines.actors.tables import Tables

@@ -1,7 +1,5 @@
 """The components of `ActorRuns`, their snapshot, and read access to runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from sys import maxsize

@@ -1,7 +1,5 @@
 """Decides which runs wait for `max_runs`, and wakes waiters as capacity frees up."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from itertools import islice

@@ -17,8 +17,6 @@ A method that looks for an *obstacle* returns one of `OBSTACLES` or an empty str
 Nothing is recorded below `Feature.DEPENDENT_RUNS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ The log entry that fails a run also adds the handler's message, so there is exac
 message.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.actors.runs.versions import RunVersions

@@ -19,8 +19,6 @@ All of this is part of the stored state since `Feature.FAMILIES`, and the last r
 `Feature.RETRIED_CHILDREN`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from sys import maxsize
 from typing import Any, Final

@@ -13,8 +13,6 @@ memory, so the store and the host cooperate:
 5. The store deletes the actor in that commit, unless something has happened since it asked.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from paxos_ray.machines.actors.schema.idle_rows import Watch, keep_ms_of, slack_ms

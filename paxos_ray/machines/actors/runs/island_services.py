@@ -1,7 +1,5 @@
 """The interface between the actor store and the rest of a replica."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 

@@ -6,8 +6,6 @@ the caller chose a run ID, the store saves a *receipt* that maps this ID to the 
 are stored as the actor's idempotency keys, so they expire and are erased like any other key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from sys import maxsize
 from typing import Final

@@ -9,8 +9,6 @@ The row is removed with the reply, or when the run can no longer continue. A fai
 rows, since a retry delivers its requests again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Tracks runs that other runs retain. Part of `ActorRuns`; see `schema.holders`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from paxos_ray.machines.actors.schema.holders import RUN_HOLDER_LENGTH

@@ -11,8 +11,6 @@ runs in common. A query therefore stops after `MAX_PROBES` probes and reports wh
 should resume.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice

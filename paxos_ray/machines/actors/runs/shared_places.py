@@ -5,8 +5,6 @@ not block a guest while its owner has started and not ended. A run remains a gue
 completes, is cancelled or is deleted, so the two runs can be retried in either order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from paxos_ray.machines.actors.schema.family_rows import PlaceOwner

@@ -5,8 +5,6 @@ end, and are deleted with it. The automatic keys of a step's signals are not sto
 they must last as long as that step (rule "lifetimes").
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.schema.holders import tag_of

@@ -4,8 +4,6 @@ The commit that starts a detached attempt creates its record. The record is kept
 process is known to be gone, so it can outlive its run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

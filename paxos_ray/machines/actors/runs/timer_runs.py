@@ -4,8 +4,6 @@ A failed run is normally kept until it is retried or deleted. A timer keeps star
 would eventually fill the island, so its oldest failed runs are evicted in favor of the newest.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.schema.run_rows import RunRecord

@@ -1,7 +1,5 @@
 """Creates and deletes runs, and handles the side effects of state transitions."""
 
-from __future__ import annotations
-
 from paxos_ray.machines.actors.runs.base import RunsBase
 from paxos_ray.machines.actors.runs.values import STORED, stored_keys
 from paxos_ray.machines.actors.runs.wall_clock import wall_ms

@@ -1,7 +1,5 @@
 """Handles undeliverable messages: dropped starts, late signals and cancellations."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.runs.transitions import RunTransitions

@@ -9,8 +9,6 @@ another run. Sharing uses two keys: one by the run's holder, for dropping the va
 digest, for resolving a `Stored` whose own key is gone.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, Final

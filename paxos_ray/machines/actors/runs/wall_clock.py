@@ -1,7 +1,5 @@
 """The clock that the store uses to timestamp runs and attempts."""
 
-from __future__ import annotations
-
 from paxos_ray.machines.context import Context
 
 

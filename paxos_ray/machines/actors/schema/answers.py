@@ -4,8 +4,6 @@ They are sent as plain values, like the rows in `rows`. Types that contain other
 `plain` and `parse` for the conversion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NotRequired, Self, TypedDict, cast
 

@@ -1,7 +1,5 @@
 """A run's tenant, priority and tags. See `rows` for the row format."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from reprlib import repr as short_repr
 from typing import Any, Final, NamedTuple

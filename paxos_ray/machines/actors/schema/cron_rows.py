@@ -1,7 +1,5 @@
 """Data types for cron timers. See `turns.cron_timers` for the rules."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Self

@@ -1,7 +1,5 @@
 """Rows and responses for run dependencies. See `rows` for the format."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 ERROR_DELIVERED: Final = "error_delivered"

@@ -3,8 +3,6 @@
 All of this is part of `Feature.ERASURE` or `Feature.ERASED_WORK`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Its arguments are serialized by hand because `pickle` output may differ between 
 arguments and the marker in the message ID are a stored format.
 """
 
-from __future__ import annotations
-
 import pickle
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Rows and responses for parent and child runs. See `rows` for the format."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from paxos_ray.machines.actors.schema.rows import Plain

@@ -1,13 +1,11 @@
 """The requests that `ActorStore.fetch` serves. Only the type checker imports this module."""
 
-from __future__ import annotations
-
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from paxos_ray.machines.actors.schema.item_rows import PageRequest
 from paxos_ray.machines.actors.schema.rows import Plain
 
-FetchRequest: TypeAlias = (
+type FetchRequest = (
     tuple[Literal["state", "state and failure"], str]  # key
     | tuple[Literal["journal and version"], str, int, str, int]  # key, epoch, run ID, first entry
     | tuple[Literal["start"], str, int, str]  # key, epoch, run ID

@@ -12,8 +12,6 @@ island together whichever path the call takes.
 All of this is part of the stored state since `Feature.JOURNALS_2`.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final
 

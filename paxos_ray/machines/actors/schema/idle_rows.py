@@ -1,7 +1,5 @@
 """Idle-actor definitions shared by hosts and the store. See `runs.idle_actors`."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

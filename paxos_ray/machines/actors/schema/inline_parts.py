@@ -4,8 +4,6 @@ Since `Feature.INLINE_PARTS`, the `tail` of a `RunRecord` can be bytes: a header
 all of the journal entries or none, each prefixed with its length. This is a stored format.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final, NamedTuple
 

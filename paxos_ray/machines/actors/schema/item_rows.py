@@ -1,7 +1,5 @@
 """Rows and responses for collection items. See `rows` for the format."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, Self

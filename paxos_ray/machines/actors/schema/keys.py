@@ -3,8 +3,6 @@
 Both mappings are part of the stored state, so neither may ever change.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from uuid import UUID
 from zlib import crc32

@@ -1,7 +1,5 @@
 """Rows and responses for a group's limits. See `rows` for the format."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 NO_BOUND: Final = 0

@@ -1,7 +1,5 @@
 """Acknowledges replies when a slow earlier call holds back the low-water mark."""
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from typing import Final, NamedTuple, Self

@@ -1,7 +1,5 @@
 """Rows and IDs for requests (signals with a reply). Part of `Feature.REPLIES`."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from paxos_ray.machines.actors.schema.holders import TAG_LENGTH, tag_of

@@ -1,7 +1,5 @@
 """Retention types shared by programs, hosts and the store. See `turns.retention`."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

@@ -6,12 +6,10 @@ The type checker sees such a tuple as a `Plain` row. Field order and types are p
 and change only with a feature level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from itertools import repeat
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Self, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Self
 from zlib import crc32
 
 from paxos_ray.machines.operations import Operation
@@ -70,16 +68,13 @@ CREATIONS: Final = frozenset((CREATE, GET_OR_CREATE))
 NO_TIMER: Final = ""
 """The timer name in the `Delivery` of a message that does not come from a timer."""
 
-Row = TypeVar("Row", bound=Fields)
 
 if TYPE_CHECKING:
-    Row_co = TypeVar("Row_co", bound=Fields, covariant=True)
-    Ts = TypeVarTuple("Ts")
 
-    class _Describes(Protocol[Row_co]):
-        def _row(self) -> Row_co: ...
+    class _Describes[Row: Fields](Protocol):
+        def _row(self) -> Row: ...
 
-    class Plain(_Describes[Row]):
+    class Plain[Row: Fields](_Describes[Row]):
         """The plain tuple that is sent or stored for a `Row`.
 
         It does not look like a tuple to the checker, which would otherwise let any row's `_make`
@@ -90,13 +85,13 @@ if TYPE_CHECKING:
 
         def _row(self) -> Row: ...
 
-    def plain_row(row: Row, /) -> Plain[Row]:
+    def plain_row[Row: Fields](row: Row, /) -> Plain[Row]:
         """Convert a row to a plain tuple."""
 
-    def parser_of(shape: type[Row], /) -> Callable[[Plain[Row]], Row]:
+    def parser_of[Row: Fields](shape: type[Row], /) -> Callable[[Plain[Row]], Row]:
         """Return the `_make` of a row class, which then accepts only that class's plain rows."""
 
-    def fields_of(row: _Describes[tuple[*Ts]], /) -> tuple[*Ts]:
+    def fields_of[*Ts](row: _Describes[tuple[*Ts]], /) -> tuple[*Ts]:
         """Expose a plain row's fields, to unpack them or to let a constructor add its defaults."""
 
     def unchecked(fields: Fields, /) -> Plain[Any]:
@@ -110,7 +105,7 @@ OMITTED: Final = unchecked(())
 """The plain form of a row that was not given."""
 
 
-def named(shape: type[Row], rows: Iterable[Plain[Row]]) -> list[Row]:
+def named[Row: Fields](shape: type[Row], rows: Iterable[Plain[Row]]) -> list[Row]:
     """Convert plain rows to named tuples.
 
     Faster than `_make` because it runs no Python code per row and does not check lengths.
@@ -118,7 +113,7 @@ def named(shape: type[Row], rows: Iterable[Plain[Row]]) -> list[Row]:
     return list(map(tuple.__new__, repeat(shape), rows))  # type: ignore[arg-type]
 
 
-def plain(rows: Iterable[Row]) -> list[Plain[Row]]:
+def plain[Row: Fields](rows: Iterable[Row]) -> list[Plain[Row]]:
     """Convert rows to plain tuples."""
     return list(map(plain_row, rows))
 

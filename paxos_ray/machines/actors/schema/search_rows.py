@@ -1,7 +1,5 @@
 """Filters and index rows for run searches. See `rows` for the format."""
 
-from __future__ import annotations
-
 from sys import maxsize
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Rows for `runs.signal_keys` and `turns.signal_backlogs`, and signal detection."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from paxos_ray.machines.actors.schema.holders import tag_of_run

@@ -4,8 +4,6 @@ A *source* is a tree of *pieces*. Each piece is identified by a digest, and the 
 digest. Citizens only follow the child references. `durable.source.pieces` interprets the data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Describes what detached step attempts are doing, for run inspection."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Rows and responses for checkpoints and detached steps. See `rows` for the format."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final, NamedTuple
 

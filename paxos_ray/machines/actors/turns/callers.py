@@ -6,8 +6,6 @@ can respond to a repeated call without running it again. Everything is dropped w
 session ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from sys import maxsize
 from typing import Any

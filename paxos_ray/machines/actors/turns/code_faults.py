@@ -1,7 +1,5 @@
 """The problems that hosts have found in the code of a group."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from paxos_ray.machines.actors.turns.hosts import ActorHosts

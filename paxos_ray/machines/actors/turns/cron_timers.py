@@ -13,8 +13,6 @@ Since `Feature.REPLACED_SCHEDULES`, a schedule that is replaced while it is behi
 question, so that the owner can report the times that will now never fire.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.schema.cron_rows import (

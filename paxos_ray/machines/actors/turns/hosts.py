@@ -5,8 +5,6 @@ stops their processes and reports deaths. A host claims its assigned slots once 
 releases slots that are no longer assigned to it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NotRequired, Self, TypedDict
 

@@ -1,7 +1,5 @@
 """Replaced deployments that runs still need. Part of `ActorHosts`."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ to the slot's owner, which uses the numbers to detect missed messages. A timer a
 it is due.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

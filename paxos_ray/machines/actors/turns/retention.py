@@ -10,8 +10,6 @@ Deployments *declare* these retention periods. Since `Feature.KEPT_RETENTION`:
    override.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

@@ -9,8 +9,6 @@ A method's signal cannot be rejected once it is committed, so hosts learn about 
 they learn about full stores: from `IslandServices.full`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, PAUSED, QUEUED, RunKey

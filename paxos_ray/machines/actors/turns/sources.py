@@ -4,8 +4,6 @@ Pieces are reference counted: each is removed when no deployment or other piece 
 store therefore never holds a piece without all of its descendants.
 """
 
-from __future__ import annotations
-
 from paxos_ray.machines.actors.schema.source_rows import Piece, children_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.uploads import Uploads

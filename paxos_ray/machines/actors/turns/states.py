@@ -1,7 +1,5 @@
 """The pickled states of a group's actors."""
 
-from __future__ import annotations
-
 from paxos_ray.machines.actors.schema.rows import ABSENT, StateRow, StoredState, checksum_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.items import ActorItems

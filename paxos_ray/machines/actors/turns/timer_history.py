@@ -12,8 +12,6 @@ before it were not missed, and the timer continues from there.
 A timer from an earlier feature level gets its row when it next fires.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos_ray.machines.actors.schema.cron_rows import (

@@ -4,8 +4,6 @@ They belong to the replica rather than a store, because a group does not exist u
 deployment. They count toward the quota once a deployment moves them into its store.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from paxos_ray.machines.actors.schema.source_rows import Piece, UploadedPiece

@@ -5,14 +5,10 @@ reference. Only the method context is reimplemented, since IDs and random number
 call's position in the log.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from hashlib import sha256
 from random import Random
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.context import within

@@ -1,11 +1,7 @@
 """The model of the lock, the semaphore and the election."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple, TypeVar
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (
@@ -18,8 +14,6 @@ from paxos_ray.simulation.workloads.models.model import (
     stamp_after,
     with_defaults,
 )
-
-Holder = TypeVar("Holder", bound=Any)
 
 
 class PermitRequest(NamedTuple):
@@ -162,7 +156,7 @@ class GrantsModel(ObjectModel):
         raise InvalidHistory(f"a {self.kind} has no {method}{tuple(rest)!r}")
 
 
-def outlasting(holders: Iterable[Holder], context: CallContext) -> Iterator[Holder]:
+def outlasting[Holder: Any](holders: Iterable[Holder], context: CallContext) -> Iterator[Holder]:
     """Yield the holders that remain when the caller's session ends."""
     for holder in holders:
         if holder.session != context.session:

@@ -1,10 +1,6 @@
 """The models of lists and sets."""
 
-from __future__ import annotations
-
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import ObjectModel, Refusal, with_defaults

@@ -1,11 +1,7 @@
 """The model of the map."""
 
-from __future__ import annotations
-
 import operator
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.model import (

@@ -5,8 +5,6 @@ a bug there shows up as a difference. Their states are tuples. The models are us
 machine in randomized tests, to replay a log, and to search for a valid order of client calls.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any, NamedTuple
 

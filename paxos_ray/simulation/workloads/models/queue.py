@@ -1,10 +1,6 @@
 """The model of the queue."""
 
-from __future__ import annotations
-
-from typing import Any, NamedTuple
-
-from typing_extensions import override
+from typing import Any, NamedTuple, override
 
 from paxos_ray.simulation.histories.history import InvalidHistory
 from paxos_ray.simulation.workloads.models.grants import outlasting

@@ -1,7 +1,5 @@
 """Queries that see the open run of their actor."""
 
-from __future__ import annotations
-
 import logging
 import math
 import sys

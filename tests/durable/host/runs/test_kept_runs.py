@@ -1,7 +1,5 @@
 """A changed `keep_runs_s` applies to runs that have already finished."""
 
-from __future__ import annotations
-
 import math
 from datetime import timedelta
 

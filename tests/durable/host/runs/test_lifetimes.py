@@ -1,7 +1,5 @@
 """Keys and children stay while a run needs them, and no longer."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

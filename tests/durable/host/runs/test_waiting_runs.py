@@ -1,7 +1,5 @@
 """Runs that wait: for a host that has their code, or for space on the island."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

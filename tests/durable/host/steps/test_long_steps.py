@@ -1,7 +1,5 @@
 """A step that takes unusually long raises an alarm."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -1,7 +1,5 @@
 """An attempt that has started is followed to its end, and cleanups and retries wait for it."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

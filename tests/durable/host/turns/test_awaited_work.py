@@ -1,7 +1,5 @@
 """Work that a step or a method waits for gets a thread, and passes a handover."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Long methods can be seen and stopped, and a change of hosts waits for them."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

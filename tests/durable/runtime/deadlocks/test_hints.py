@@ -1,7 +1,5 @@
 """A host's hints about the actors that its work waits for."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest import mock
 

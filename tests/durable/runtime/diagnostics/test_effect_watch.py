@@ -1,7 +1,5 @@
 """Effects in the method of a workflow: a test island fails the run, and a host warns."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 import sys

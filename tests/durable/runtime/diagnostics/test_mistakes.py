@@ -1,7 +1,5 @@
 """Messages, timers and exits that would not do what the same code does in plain Python."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

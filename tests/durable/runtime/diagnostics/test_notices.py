@@ -1,7 +1,5 @@
 """How hosts warn."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

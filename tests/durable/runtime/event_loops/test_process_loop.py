@@ -1,7 +1,5 @@
 """`async` methods that share the loop of the steps, and those that should."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The log of failed runs and dead messages."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import threading

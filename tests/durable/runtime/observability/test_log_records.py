@@ -1,7 +1,5 @@
 """Log records say which actor, run and step they come from."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

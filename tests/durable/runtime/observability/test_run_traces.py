@@ -1,7 +1,5 @@
 """A run as one trace of OpenTelemetry, on a test island."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import threading

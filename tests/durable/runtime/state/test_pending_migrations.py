@@ -1,7 +1,5 @@
 """Queries that cannot store the migration of their actor."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.durable import outside

@@ -1,7 +1,5 @@
 """All attempts of a step start with the same arguments."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from functools import partial
 

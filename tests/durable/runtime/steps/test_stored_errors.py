@@ -1,7 +1,5 @@
 """What the island stores of a step's error, as `docs/security.md` describes it."""
 
-from __future__ import annotations
-
 import traceback
 
 import pytest

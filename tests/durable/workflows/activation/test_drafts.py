@@ -1,7 +1,5 @@
 """A method replaces the output of its steps."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

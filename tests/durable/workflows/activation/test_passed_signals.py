@@ -1,7 +1,5 @@
 """Which signals a continuation gets, and how its history shows them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

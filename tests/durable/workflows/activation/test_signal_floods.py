@@ -1,7 +1,5 @@
 """Signals for a run that cannot read them yet leave message capacity for other actors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The idempotency key of a signal lasts as long as its run."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

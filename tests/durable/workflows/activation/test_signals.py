@@ -1,7 +1,5 @@
 """Each signal is received, passed on to a continuation, or reported as unread."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """The retry of a run, and the next attempt at a step, reach a child that has failed."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.durable.workflows import journal

@@ -1,7 +1,5 @@
 """A step can choose the pause before its next attempt."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """`retry_on` chooses the errors after which a step gets another attempt."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

@@ -1,8 +1,6 @@
 """A step that is marked as an undo waits for the run's earlier attempts. One that is not marked
 starts immediately, and the host warns of an attempt that completes afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from itertools import product

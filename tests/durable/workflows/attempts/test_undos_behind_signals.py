@@ -1,7 +1,5 @@
 """An undo follows a run that an earlier step gave up on, and that run waits for a signal."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

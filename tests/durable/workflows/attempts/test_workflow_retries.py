@@ -1,7 +1,5 @@
 """What attempts, retries and new code must neither lose nor repeat."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

@@ -1,7 +1,5 @@
 """The async versions of the methods of runs."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from concurrent.futures import ThreadPoolExecutor

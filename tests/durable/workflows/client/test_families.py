@@ -1,7 +1,5 @@
 """Runs know their parents and children, and are cancelled as a tree."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos_ray

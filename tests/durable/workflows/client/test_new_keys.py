@@ -1,7 +1,5 @@
 """A retry that goes back to a step whose calls the method has undone."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

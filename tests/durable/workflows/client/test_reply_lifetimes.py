@@ -1,7 +1,5 @@
 """A reply and its large values last as long as a caller needs them, and no longer."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """`Run.ask` sends a signal and returns the workflow's reply."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from concurrent.futures import ThreadPoolExecutor

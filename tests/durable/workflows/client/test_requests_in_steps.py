@@ -1,7 +1,5 @@
 """Rejections, cycles and shared runs, when the caller of `Run.ask` is a step."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

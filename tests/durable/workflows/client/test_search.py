@@ -1,7 +1,5 @@
 """`Actors.runs` with filters, on an island in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

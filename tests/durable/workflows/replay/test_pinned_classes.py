@@ -1,7 +1,5 @@
 """Each version of the code gets its own classes and files, and loses no field in silence."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Runs that keep their code through deployments, and the ways to change that."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import pickle

@@ -1,7 +1,5 @@
 """Pinned runs, moves and retries, where they meet other features."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.durable import outside

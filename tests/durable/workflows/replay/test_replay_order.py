@@ -1,7 +1,5 @@
 """asyncio keeps futures in sets. A replay must see them in the same order as the first run."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests under new code, in pinned runs, and in the checks of a replay."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A replay compares the objects among the arguments of steps, and names one that differs."""
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 import time

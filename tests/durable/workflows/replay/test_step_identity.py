@@ -1,7 +1,5 @@
 """A replay gives each step its own result, whatever its arguments are."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 import warnings

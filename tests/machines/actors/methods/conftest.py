@@ -1,7 +1,5 @@
 """Groups on one replica. Each test also shows that snapshots lose nothing of what it has done."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 Stored logs contain these forms, so the store must keep applying them. See `old_forms`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A group with workflows, whose only host the tests play through the store's operations."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

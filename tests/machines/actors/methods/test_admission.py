@@ -1,7 +1,5 @@
 """Which runs and steps wait for a limit, in which order, and what the status says about it."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines import LEVEL

@@ -1,7 +1,5 @@
 """The attempts at detached steps, whose processes the tests play."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines.actors.schema.run_rows import COMPLETED, CONTINUED, FAILED, RUNNING

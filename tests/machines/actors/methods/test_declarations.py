@@ -2,8 +2,6 @@
 
 If one of these tests fails, the change needs a new feature level."""
 
-from __future__ import annotations
-
 from paxos_ray.machines.actors.holdings import RELEASED_PER_STEP
 from paxos_ray.machines.actors.limits import admission
 from paxos_ray.machines.actors.runs import blocked, expiry, families, old_output, signal_keys

@@ -1,7 +1,5 @@
 """The store erases an actor by itself, in short entries, whatever its host is doing."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The named fields of the store's changes are checked before anything changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines.classes.results import value_of

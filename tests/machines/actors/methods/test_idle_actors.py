@@ -1,7 +1,5 @@
 """Which actors `keep_idle_actors_s` deletes, and when."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

@@ -1,7 +1,5 @@
 """The event about a new actor is published only if it has all that a host would read."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines.actors.calls import Store, change_of

@@ -1,7 +1,5 @@
 """What parents, children and holders mean for retries, cancellations and deletions."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines import LEVEL, value_of

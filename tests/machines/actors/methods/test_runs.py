@@ -1,7 +1,5 @@
 """The life of one run: its start, its journal, its signals, its retries and its expiry."""
 
-from __future__ import annotations
-
 import itertools
 import pickle
 from contextlib import nullcontext

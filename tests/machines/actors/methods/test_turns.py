@@ -1,7 +1,5 @@
 """Messages, timers, items and hosts, at the edges of their rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos_ray.machines import value_of

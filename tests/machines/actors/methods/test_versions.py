@@ -1,7 +1,5 @@
 """Which code a run has, and for how long the store keeps that code."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest
