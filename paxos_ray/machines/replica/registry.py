@@ -73,13 +73,15 @@ class ObjectRegistry:
     __slots__ = (
         *("_alarms", "_classes", "_always_notified", "_pending_ends", "_deployed", "_kinds"),
         *("_listeners", "_machines", "_owners", "failures", "services", "keys", "messages"),
-        *("changed", "change_count", "stored", "_rate_limiters"),
+        *("changed", "change_count", "stored", "_rate_limiters", "without_class"),
     )
 
     def __init__(self, services: ObjectServices, stored: StoredTables | None) -> None:
         self.stored = stored
         self._machines: dict[str, Machine] = {}
         self._deployed: dict[str, DeployedObject] = {}
+        self.without_class: dict[str, ObjectWithoutClass] = {}
+        """The deployed objects that wait for their class."""
         self._rate_limiters: dict[str, RateLimiter] = {}
         self._classes = ClassCache()
         self._kinds: dict[str, str] = {}
@@ -459,6 +461,7 @@ class ObjectRegistry:
         if isinstance(machine, Standard):
             machine.discard()
         self._deployed.pop(name, None)
+        self.without_class.pop(name, None)
         self._rate_limiters.pop(name, None)
         self.messages.stores.pop(name, None)
         self._alarms.due.pop(name, None)
@@ -531,6 +534,8 @@ class ObjectRegistry:
             self.messages.sent.extend(machine.sent)  # sent by its constructor
             machine.sent = self.messages.sent
             self._deployed[name] = machine
+            if isinstance(machine, ObjectWithoutClass):
+                self.without_class[name] = machine
         else:
             self._machines[name] = machine
             if isinstance(machine, RateLimiter):

@@ -248,6 +248,11 @@ class Replica:
                     elif isinstance(decoded, Batch):
                         _check_code(decoded.operations, python)
 
+    def objects_needing_python(self) -> list[tuple[str, str, str]]:
+        """Return the name, class name and Python version of each object that needs its class."""
+        waiting = sorted(self._objects.without_class.items())
+        return [(name, deployed.code.name, deployed.code.python) for name, deployed in waiting]
+
     def hold(self) -> None:
         """Hold the island until the registry's `release` method is called.
 

@@ -47,7 +47,9 @@ def test_calls_are_rejected_until_the_class_is_deployed(shop: Shop) -> None:
     assert shop.replica.query("", "describe", ("x",))["methods"]["read"] is True
     assert value_of(shop.send(("sold", "increment", (1,)))[0]) == 2
     shop.log.replica = shop.twin()
+    assert shop.replica.objects_needing_python() == [("x", "Stall", "2.7")]
     assert wake(shop, program(FIRST).Stall) is True
+    assert shop.replica.objects_needing_python() == []
     assert shop.call("add", "a", 1) == 3
     follow(shop)
 
