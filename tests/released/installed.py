@@ -44,10 +44,11 @@ COMMITS = {
     "0.15.0": "ac1458b02fef9b5f2e19a4bed3371260508df420",
     "0.16.0": "e54786345576c3c3f5263a0c0420206b2a43a4e3",
     "0.17.0": "1c8a5296923a333c62d9a96dab21e5ce3df0f7dd",
+    "0.18.0": "b26f8928f4e031bd562ff2ba7e698856f98bd04c",
 }
 """The commit of each release, oldest first."""
 
-SERVED = [*COMMITS][-2:]
+SERVED = [*COMMITS][-3:-1]
 """The releases whose processes can run beside those of the present package."""
 
 OLDEST_SERVED_RELEASE, NEWEST = SERVED
@@ -70,7 +71,7 @@ FIRST = "-first"
 
 def version_of(release: Path) -> tuple[int, ...]:
     """The numbers in the name of a release's folder. As a string, 0.10.0 is less than 0.3.0."""
-    return tuple(int(number) for number in release.name.split("."))
+    return tuple(int(number) for number in release.name.partition("-py")[0].split("."))
 
 
 def unpacked(version: str) -> Path:

@@ -61,7 +61,7 @@ from tests.machines.shop import Shop
 from tests.released import store_outcomes
 from tests.released.installed import NEWEST, unpacked
 
-LEVELS = 19, 20, 21, 21, 21, 21
+LEVELS = 20, 21, 22, 22, 22, 22
 """The level at which each log begins. Halfway through, it is raised to the highest."""
 ACTIONS = 400
 IDLE_MS = 3_000
@@ -76,6 +76,7 @@ class Player:
         self.shop = Shop(ScriptedLog())
         self.groups = [Group(self.shop, name, level, keep_runs_s=3) for name in ("a", "b")]
         self.tickets: list[int] = []
+        self.offers: list[int] = []
 
     def any(self, *choices):
         return self.chance.choice(choices)
@@ -471,6 +472,34 @@ class Player:
                 self.tickets += [ticket] * (ticket is not None)
         for ticket in self.tickets[-8:]:
             call(self.any("claim", "report", "report", "cancel"), ticket)
+
+    def play_several_quotas(self) -> None:
+        """Use a limiter with two quotas, whose offers can lapse, and settle or pause it."""
+        if self.level < Feature.SEVERAL_QUOTAS:
+            return
+
+        def call(method: str, *arguments: object) -> Reply:
+            (reply,) = self.shop.send(("quotas", f"rate_limiter.{method}", arguments))
+            return reply
+
+        rates = {"calls": (3, self.any(0.1, 2)), "tokens": (self.any(6, 9), 1)}
+        call(self.any("configure", "resize"), rates, None)
+        for _ in range(4):
+            request = {"calls": 1, "tokens": self.any(0, 2, 5)}, self.any("", "ann", 7)
+            with contextlib.suppress(MachineError):
+                is_granted, ticket, receipt = value_of(call("await_offer", 99, *request))
+                if is_granted:
+                    call("settle", receipt, {"tokens": self.any(0, 3, 8)})
+                self.offers += [ticket] * (ticket is not None)
+        for ticket in self.offers[-4:]:
+            call(self.any("collect", "report", "cancel"), ticket)
+        call("pause", self.any(0.05, 1), self.any(None, "ann"))
+        call("resume", self.any(None, "ann"))
+
+    def play_creation(self) -> None:
+        run = self.run()
+        message = run.key, self.any(rows.CREATE, rows.GET_OR_CREATE), self.payload()
+        run.group.change("post", *message, self.any(0, 99), 30)
 
     def play_keyed_signal(self) -> None:
         run = self.run(*self.any(BEGUN, STATES))

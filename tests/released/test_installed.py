@@ -14,8 +14,8 @@ from tests.support.forked_program import run_program
 
 
 def test_each_release_with_files_has_a_commit() -> None:
-    folders = sorted(Path(__file__).parent.glob("*.*.*/"), key=version_of)
-    assert [folder.name for folder in folders] == list(COMMITS)
+    versions = {version_of(folder) for folder in Path(__file__).parent.glob("*.*.*/")}
+    assert sorted(versions) == [version_of(Path(version)) for version in COMMITS]
 
 
 def test_the_last_bridge_is_served() -> None:
