@@ -22,7 +22,6 @@ from hypothesis import HealthCheck, Phase, settings
 from ray._private import auto_init_hook
 
 from paxos_ray.machines.pickling import user_modules
-from paxos_ray.machines.pickling.other_pythons import other_pythons
 from tests.support import gate_parts, quick_suite
 from tests.support.bytecode import compile_share
 from tests.support.early_failures import EarlyFailures
@@ -294,15 +293,6 @@ def no_ray_by_accident() -> Iterator[None]:
     yield
     auto_init_hook.auto_init_ray = usual
     assert not stacks, f"Ray would have been started here:\n{stacks[0]}"
-
-
-@pytest.fixture(autouse=True)
-def no_other_python_left() -> Iterator[None]:
-    """Fail a test that makes its process reject the classes that later tests pickle by value."""
-    yield
-    versions = sorted(other_pythons)
-    other_pythons.clear()
-    assert not versions, "call an island on another Python version from a subprocess"
 
 
 @pytest.fixture(scope="session")

@@ -14,7 +14,7 @@ from paxos_ray.handles.map import Map
 from paxos_ray.handles.objects import check_name
 from paxos_ray.machines.errors import InvalidArguments, format_error
 from paxos_ray.machines.pickling.changed_classes import receiver
-from paxos_ray.machines.pickling.other_pythons import load_received
+from paxos_ray.machines.pickling.unpickling import loads_in_place
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.released_names import keep_names
 from paxos_ray.retry import Deadline
@@ -197,7 +197,7 @@ class LargeMap:
             pickled = fetch(value_stores, content, deadline)
             if pickled is not None:
                 code = receiver.get()
-                return unpack_value(pickled, code.load_large if code else load_received)
+                return unpack_value(pickled, code.load_large if code else loads_in_place)
             if patience.expired and is_lost(value_stores, content, deadline):
                 raise ValueLost(
                     f"{self!r}: no reachable citizen has an intact copy of the value of {key!r}: "

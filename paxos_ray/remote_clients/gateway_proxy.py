@@ -26,8 +26,6 @@ from paxos_ray.lines.gateway_line import CONNECT_TIMEOUT_S, GatewayLine, connect
 from paxos_ray.lines.line import Line
 from paxos_ray.lines.tls import Trust
 from paxos_ray.local.server import Done
-from paxos_ray.machines.classes.deployed_class import PYTHON
-from paxos_ray.machines.pickling.other_pythons import other_pythons
 from paxos_ray.remote_clients.attached_proxy import AttachedProxy, Target, log, outage_timeouts_s
 from paxos_ray.remote_clients.gateway_client import GatewayClient
 from paxos_ray.remote_clients.gateway_link import GatewayLink, GatewayValueStores
@@ -219,8 +217,6 @@ class GatewayProxy(AttachedProxy):
                 f"at {candidate.endpoint}",
             )
             on_failure.pop_all()
-        if welcome.python != PYTHON:
-            other_pythons.add(welcome.python)
         self._welcome = welcome
         self._patience = None
         self._is_greeted.set()

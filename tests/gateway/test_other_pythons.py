@@ -15,9 +15,8 @@ from tests.remote_clients.shop import Shop
 pytestmark = pytest.mark.slow
 
 PRETEND = """
-from paxos_ray.remote_clients import gateway_proxy
-from paxos_ray.machines.pickling import by_name
-gateway_proxy.PYTHON = by_name._PYTHON = "3.99"
+from paxos_ray.machines.pickling import stored_code
+stored_code.PYTHON = "3.99"
 """
 
 WORKER = """
@@ -31,8 +30,8 @@ class Tools:
     def apply(self, function, value):
         return function(value)
 
-    def function(self):
-        return lambda: 1
+    def function(self, has_text=True):
+        return (lambda: 1) if has_text else eval("lambda: 1")
 
     def receipt(self):
         return Receipt(5)
@@ -66,9 +65,10 @@ def double(number):
 
 tools = island.actors("tools")["a"]
 assert tools.apply(double, 4) == 8  # it is sent as source
+assert tools.function()() == island.large_map("files").get("function")() == 1
+assert repr(tools.receipt()) == "Receipt(cents=5)"
 without_source = lambda: tools.apply(eval("lambda value: value"), 1)
-in_large_map = lambda: island.large_map("files").get("function")
-for call in (without_source, tools.function, tools.receipt, in_large_map):
+for call in (without_source, tools.function(has_text=False)):
     try:
         call()
     except Exception as error:
@@ -77,7 +77,9 @@ assert order.add() == 1
 """
 
 
-def test_values_cross_and_bytecode_fails_with_both_versions(tmp_path, gateways, monkeypatch):
+def test_values_cross_and_code_without_text_fails_with_both_versions(
+    tmp_path, gateways, monkeypatch
+):
     other = os.environ.get("PAXOS_RAY_OTHER_PYTHON")
     with Shop(tmp_path, gateways) as shop:
         shop.run(WORKER)
@@ -87,7 +89,7 @@ def test_values_cross_and_bytecode_fails_with_both_versions(tmp_path, gateways, 
         shop.finish(CLIENT if other else PRETEND + CLIENT)
         _, raised, *errors = shop.notes
     assert raised == "raised"
-    assert len(errors) == 4
+    assert len(errors) == 2
     for error in errors:
         assert island_version in error
         assert len(re.findall(r"\b3\.\d+\b", error)) == 2, error

@@ -53,7 +53,7 @@ from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import step_erased
 from paxos_ray.machines.pickling.applications import Application
 from paxos_ray.machines.pickling.by_value import Catalogue
-from paxos_ray.machines.pickling.other_pythons import other_pythons
+from paxos_ray.machines.pickling.unpickling import loads
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire import calls
 from paxos_ray.wire.errors import NoQuorum, PaxosError
@@ -297,10 +297,10 @@ class ActorCaller:
     def _deliver(self, response: Response[Any], reply: bytes) -> None:
         if reply == NO_RESULT:
             response.set_result(None)
-        elif reply[:1] == pickle.PROTO and reply.find(b"paxos_ray") < 0 and not other_pythons:
-            # It contains no handle or class, and needs no check for bytecode.
+        elif reply[:1] == pickle.PROTO and reply.find(b"paxos_ray") < 0:
+            # It contains no handle or class.
             try:
-                result = pickle.loads(reply)
+                result = loads(reply)
             except BaseException:  # noqa: BLE001 - `deliver` also fails, and reports why
                 deliver(response, decode_reply(reply))
             else:

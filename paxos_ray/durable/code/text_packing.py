@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
+from importlib.machinery import SourceFileLoader
 from inspect import unwrap
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
@@ -35,6 +36,8 @@ from paxos_ray.machines.pickling.function_text import (
     FunctionText,
     compiled,
     definition_of,
+    located,
+    syntax_of,
 )
 from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
 from paxos_ray.machines.pickling.user_modules import is_user_module
@@ -281,11 +284,17 @@ def _place_of(namespace: Namespace) -> Namespace:
 
 
 def _definition(function: FunctionType) -> Definition:
-    if (definition := definition_of(function.__code__)) is None:
+    code = function.__code__
+    # An import hook, such as pytest's, compiles other code than the file has.
+    is_rewritten = type(function.__globals__.get("__loader__")) is not SourceFileLoader
+    if definition := definition_of(code) or (is_rewritten and located(code)):
+        return definition
+    if syntax_of(code.co_filename).body:
         raise ValueError(
-            f"the source of {function.__qualname__} is not in any file: define it in one"
+            f"{code.co_filename} has changed since this program imported {function.__qualname__}. "
+            "Restart the program"
         )
-    return definition
+    raise ValueError(f"the source of {function.__qualname__} is not in any file: define it in one")
 
 
 def _is_stateful_or_aliased(function: FunctionType, name: str) -> bool:

@@ -20,6 +20,7 @@ from typing import Any, Final
 from paxos_ray import system
 from paxos_ray.durable.source.pieces import SourceFiles, module_of
 from paxos_ray.machines.errors import InvalidClass
+from paxos_ray.machines.pickling.bytecode import nested_code, without_positions
 
 _CACHE_HEADER: Final = struct.Struct("<4sIII")  # see PEP 552
 _CLOCK_ERROR_S: Final = 2.0  # some filesystems round timestamps
@@ -62,15 +63,15 @@ def _differs(path: Path, content: bytes, loaded: Iterator[CodeType]) -> bool:
     except SyntaxError, ValueError:
         return False  # may be just a warning; if not, the host's import reports it
     cached = _outdated_cache(path)
-    if cached is not None and _comparable(cached) != _comparable(compiled):
+    if cached is not None and without_positions(cached) != without_positions(compiled):
         return True
     by_name: dict[str, list[CodeType]] = {}
-    for code in _with_nested(compiled):
+    for code in nested_code(compiled):
         by_name.setdefault(code.co_qualname, []).append(code)
     # A reload leaves behind functions that were removed from the file.
     pairs = ((code, by_name[code.co_qualname]) for code in loaded if code.co_qualname in by_name)
     return any(
-        code not in namesakes and _comparable(code) not in map(_comparable, namesakes)
+        code not in namesakes and without_positions(code) not in map(without_positions, namesakes)
         for code, namesakes in pairs
     )
 
@@ -120,19 +121,3 @@ def _loaded_code(module: str, members: Mapping[str, Any]) -> Iterator[CodeType]:
                 yield code
         elif callable(value):
             pending.append((name, getattr_static(value, "__wrapped__", None)))
-
-
-def _with_nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _with_nested(constant)
-
-
-def _comparable(value: object) -> object:
-    """Return code or a constant in a comparable form, without source positions."""
-    if isinstance(value, CodeType):
-        return value.co_code, value.co_names, value.co_varnames, _comparable(value.co_consts)
-    if isinstance(value, tuple | frozenset):
-        return type(value)(map(_comparable, value))
-    return repr(value) if isinstance(value, float | complex) else value  # NaN != NaN

@@ -85,6 +85,7 @@ from paxos_ray.machines.pickling.changed_classes import Mismatch
 from paxos_ray.machines.pickling.database_rows import has_row_library
 from paxos_ray.machines.pickling.exceptions import raised_here
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.pickling.unpickling import CODE_MARK
 
 
 class FreshValue:
@@ -492,21 +493,24 @@ def _choose_loader_check(application: Application | None) -> Callable[[bytes], b
 
 
 def _needs_loader(packed: bytes) -> bool:
-    """Return whether a pickle may contain a user class or a handle.
+    """Return whether a pickle may contain a user class, a handle or code.
 
-    Both are rebuilt by functions from this package or Ray, and a pickle spells out the module of
-    every function it calls. A string that happens to contain such a name only triggers the slow
-    path.
+    These are rebuilt by functions from this package, Ray or cloudpickle, and a pickle spells out
+    the module of every function it calls. A string that happens to contain such a name only
+    triggers the slow path.
     """
     # `in` takes several times as long for a short pickle.
-    return packed.find(b"paxos_ray") >= 0 or packed.find(b"ray._private") >= 0
+    return (
+        packed.find(b"paxos_ray") >= 0
+        or packed.find(b"ray._private") >= 0
+        or packed.find(CODE_MARK) >= 0
+    )
 
 
 def _needs_loader_with_rows(packed: bytes) -> bool:
     """Extend `_needs_loader` to database rows, whose pickles may name only their ORM."""
     return (
-        packed.find(b"paxos_ray") >= 0
-        or packed.find(b"ray._private") >= 0
+        _needs_loader(packed)
         or packed.find(b"sqlalchemy.orm") >= 0
         or packed.find(b"django.db") >= 0
     )

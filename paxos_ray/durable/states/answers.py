@@ -4,7 +4,6 @@ An ordinary program has one class per name. A host has one for each version it h
 more if it imported the file.
 """
 
-import pickle
 import re
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -25,6 +24,7 @@ from paxos_ray.machines.pickling.changed_classes import RowMatcher
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.layouts import OUTLINE_START
 from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
+from paxos_ray.machines.pickling.unpickling import Unpickler, loads_in_place
 
 _OUTLINE = re.compile(re.escape(OUTLINE_START))  # a memoryview has no `find`
 
@@ -57,8 +57,8 @@ class AnswerLoader:
         if self._catalogue.application is not None or _OUTLINE.search(packed):
             return self.load(bytes(packed), buffers)
         if not self._meets_versions:
-            return pickle.loads(packed, buffers=buffers)
-        loader = pickle.Unpickler(BytesIO(packed), buffers=buffers)
+            return loads_in_place(packed, buffers=buffers)
+        loader = Unpickler(BytesIO(packed), buffers=buffers)
         value = loader.load()
         parts: Iterable[Any] = loader.memo.copy().values()
         if any(isinstance(part, type) and self._is_foreign(part) for part in parts):

@@ -1,6 +1,5 @@
 """The code of a pickled deployment."""
 
-import pickle
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -46,6 +45,7 @@ from paxos_ray.machines.pickling.by_value import (
 from paxos_ray.machines.pickling.layouts import Layout
 from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
+from paxos_ray.machines.pickling.unpickling import loads
 from paxos_ray.machines.pickling.user_modules import MAIN_MODULES
 
 
@@ -181,7 +181,7 @@ class PickledCode(LoadedCode):
         If that deployment was an earlier version of this group, a stand-in without methods would be
         wrong.
         """
-        cls = class_of_caller(key, packed, pickle.loads)
+        cls = class_of_caller(key, packed, loads)
         packages = {module.partition(".")[0] for module in self._deployment["modules"]}
         if is_stand_in(cls) and cls.__module__.partition(".")[0] in packages:
             raise LookupError(

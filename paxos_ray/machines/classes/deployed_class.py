@@ -44,13 +44,11 @@ from paxos_ray.machines.pickling.by_value import (
 )
 from paxos_ray.machines.pickling.fingerprint import fingerprint, fingerprints
 from paxos_ray.machines.pickling.result_size import result_size
+from paxos_ray.machines.pickling.stored_code import PYTHON as PYTHON
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 
 log = logging.getLogger("paxos_ray")
-
-PYTHON = "{}.{}".format(*sys.version_info)
-"""This Python's major and minor version, which determine bytecode compatibility."""
 
 
 @renew_property_locks

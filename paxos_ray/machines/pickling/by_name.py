@@ -4,14 +4,12 @@ Each version of the application therefore loads its own definitions. `by_value` 
 classes.
 """
 
-import marshal
 import sys
 from collections.abc import Callable
-from functools import cache, lru_cache
+from functools import cache
 from importlib import import_module
-from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any, Final, cast
-from weakref import WeakKeyDictionary
+from types import CellType, FunctionType, ModuleType
+from typing import Any, Final
 
 from paxos_ray.machines.pickling.applications import (
     current_application,
@@ -20,7 +18,8 @@ from paxos_ray.machines.pickling.applications import (
     with_ordinary_names,
 )
 from paxos_ray.machines.pickling.bytecode import assignments, global_names
-from paxos_ray.machines.pickling.function_text import NO_FILE, FunctionText, compiled, definition_of
+from paxos_ray.machines.pickling.stored_code import load_code as load_code  # pickles name it here
+from paxos_ray.machines.pickling.stored_code import reduce_code
 from paxos_ray.machines.pickling.structural_digest import ABSENT, cell_content
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -28,11 +27,6 @@ KINDS: Final = frozenset((FunctionType, type(cache(len)), ModuleType))
 """The types that `reduce_by_name` accepts."""
 
 _ATTRIBUTES: Final = "__name__", "__qualname__", "__defaults__", "__kwdefaults__", "__dict__"
-
-_PYTHON: Final = "{}.{}".format(*sys.version_info)
-_MARSHAL_VERSION: Final = 2  # the output of later versions depends on reference counts
-
-_stored_code: WeakKeyDictionary[CodeType, tuple[Any, ...]] = WeakKeyDictionary()
 
 
 def reduce_by_name(value: Any, owns: Callable[[object], bool]) -> tuple[Any, ...] | None:
@@ -49,42 +43,12 @@ def reduce_by_name(value: Any, owns: Callable[[object], bool]) -> tuple[Any, ...
     code = value.__code__
     read = (name for name in global_names(code) if name not in assignments(code).globals)
     needs = [name for name in read if name in value.__globals__ and name.isidentifier()]
-    arguments = _Module(with_ordinary_names(module)), reduce_code(code)[1], needs
+    _, stored = reduce_code(code)
+    arguments = _Module(with_ordinary_names(module)), stored, needs
     attributes = {name: getattr(value, name) for name in _ATTRIBUTES}
     contents = map(cell_content, value.__closure__ or ())
     state = attributes, dict(zip(code.co_freevars, contents, strict=True))
     return inner_function, arguments, state, None, None, fill_function
-
-
-def reduce_code(code: CodeType) -> tuple[Any, ...]:
-    """Reduce a code object to bytecode, plus source text for other Python versions."""
-    if (stored := _stored_code.get(code)) is None or stored[0] != code.co_qualname:
-        definition = definition_of(code)
-        text = "" if definition is None else FunctionText.of(code, definition).text
-        text = text or (stored[1] if stored else "")
-        bytecode = marshal.dumps(_without_file(code), _MARSHAL_VERSION)
-        stored = _stored_code[code] = code.co_qualname, text, code.co_freevars, _PYTHON, bytecode
-    return load_code, stored
-
-
-def _without_file(code: CodeType) -> CodeType:
-    constants = (_without_file(c) if type(c) is CodeType else c for c in code.co_consts)
-    file = code.co_filename if code.co_filename.startswith("<") else NO_FILE
-    return code.replace(co_filename=file, co_consts=tuple(constants))
-
-
-@lru_cache(maxsize=1024)
-def load_code(name: str, text: str, free: tuple[str, ...], python: str, packed: bytes) -> CodeType:
-    """Reverse `reduce_code`. Pickles refer to this function by name."""
-    if python != _PYTHON and not text:  # its bytecode could crash the process
-        raise ValueError(
-            f"{name} was stored as bytecode of Python {python}, and this is {_PYTHON}. Under that "
-            "Python, replace it with a function or a class from the top of a module"
-        )
-    code = marshal.loads(packed) if python == _PYTHON else compiled(FunctionText(name, text, free))
-    _stored_code.pop(code, None)  # an equal key may be freed with its version
-    _stored_code[code] = name, text, free, python, packed
-    return cast(CodeType, code)
 
 
 class _Module(str):

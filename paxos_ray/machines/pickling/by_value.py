@@ -48,7 +48,6 @@ from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
 from paxos_ray.machines.pickling.code_observers import observed
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.host_packer import host_packer_of
-from paxos_ray.machines.pickling.other_pythons import load_received, other_pythons, without_bytecode
 from paxos_ray.machines.pickling.outlines import (
     error_stand_in,
     generic_model,
@@ -57,6 +56,8 @@ from paxos_ray.machines.pickling.outlines import (
     is_stand_in,
     outline_of,
 )
+from paxos_ray.machines.pickling.stored_code import is_stub, reduce_code
+from paxos_ray.machines.pickling.unpickling import Unpickler, loads
 from paxos_ray.machines.pickling.user_modules import (
     MAIN_MODULES,
     is_user_module,
@@ -280,10 +281,8 @@ def unpack(
     """
     token = _catalogue.set(catalogue)
     try:
-        if find is None and other_pythons and catalogue is None:
-            return load_received(packed, buffers)
         if find is None:
-            return pickle.loads(packed, buffers=buffers)
+            return loads(packed, buffers=buffers)
         return _Finder(packed, find, buffers).load()
     finally:
         _catalogue.reset(token)
@@ -299,20 +298,14 @@ def using(catalogue: Catalogue | None) -> Iterator[None]:
         _catalogue.reset(token)
 
 
-class _Finder(pickle.Unpickler):
+class _Finder(Unpickler):
     def __init__(self, packed: bytes, find: Find, buffers: Buffers) -> None:
         super().__init__(BytesIO(packed), buffers=buffers)
         self._find = find
 
     def find_class(self, module: str, name: str) -> Any:
         found = self._find(module, name)
-        found = super().find_class(module, name) if found is None else found
-        return guarded(module, name, found) if other_pythons else found
-
-
-def guarded(module: str, name: str, found: Any) -> Any:
-    """Apply `without_bytecode`, unless a host or citizen in this process is loading the value."""
-    return without_bytecode(module, name, found) if _catalogue.get() is None else found
+        return super().find_class(module, name) if found is None else found
 
 
 def makes_code(module: str, name: str) -> bool:
@@ -412,7 +405,7 @@ def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> 
     `keep` is called with each buffer and returns whether to copy it into the pickle.
     """
     buffer = BytesIO()
-    if current_application() is not None or other_pythons:
+    if current_application() is not None:
         _packer(buffer, None, None, keep).dump(value)
     else:
         _plain_packer_of(_pickling)(buffer, protocol=5, buffer_callback=keep).dump(value)
@@ -424,6 +417,8 @@ def _plain_packer_of(pickling: Any) -> Any:
     class PlainPacker(pickling.Pickler):  # type: ignore[misc]
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`."""
+            if type(value) is CodeType:
+                return reduce_code(value)
             return reduce_annotated(super().reducer_override, value)
 
     return PlainPacker
@@ -446,8 +441,6 @@ def _code_of(cls: type, known: Catalogue | None) -> bytes | None:
     # Release 0.2 does not recognize an object's own classes if their package is installed.
     if known is not None and cls in known and is_user_module(cls.__module__):
         return b""
-    if application is None and other_pythons:
-        application = Application(())  # its code is packed for any Python version
     return pack_class(cls) if application is None else _pack_using(cls, application)
 
 
@@ -488,7 +481,7 @@ def _pack_using(cls: type, application: Application) -> bytes:
 def _reduce_in(application: Application, value: Any) -> tuple[Any, ...] | None:
     """Reduce an application's class, function or module. Returns None for other values."""
     if type(value) is CodeType:
-        return by_name.reduce_code(value)
+        return reduce_code(value)
     if type(value) in by_name.KINDS:
         return by_name.reduce_by_name(value, application.owns)
     if isinstance(value, type) and application.owns(value.__module__):
@@ -520,19 +513,28 @@ def _packer_of(pickling: Any) -> Any:
                     if known is None and not is_outline(code):
                         _caller_classes[key_of(value)] = value  # for the values that come back
                     return resolve, (*key_of(value), code)
-            elif type(value) is CodeType and (
-                other_pythons or (known is not None and known.application)
-            ):
-                return by_name.reduce_code(value)
+            elif type(value) is CodeType:
+                return reduce_code(value)
             elif type(value) in by_name.KINDS and (application := _application_for(value, known)):
                 if reduced := _reduce_in(application, value):
                     return reduced
             reduced = reduce_annotated(super().reducer_override, value)
-            if reduced is NotImplemented and type(value) is FunctionType:
-                return by_name.reduce_during_import(value)
+            if type(value) is FunctionType:
+                if reduced is NotImplemented:
+                    return by_name.reduce_during_import(value)
+                if is_stub(value.__code__):
+                    _keep_globals(value, reduced)
             return reduced
 
     return Packer
+
+
+def _keep_globals(stub: FunctionType, reduced: tuple[Any, ...]) -> None:
+    """Add the variables that a stub's original code uses, which cloudpickle cannot see."""
+    _, _, (_, attributes), *_ = reduced
+    if "__spec__" not in stub.__globals__:  # otherwise they belong to an imported module
+        variables = stub.__globals__.items()
+        attributes["__globals__"] = {name: each for name, each in variables if name[:2] != "__"}
 
 
 def _class_packer_of(pickling: Any) -> Any:
@@ -543,7 +545,7 @@ def _class_packer_of(pickling: Any) -> Any:
             """Reduce values that pickle handles poorly. See `pickle.Pickler`.
 
             Pickle either rejects functions wrapped by functools or writes them by name, which would
-            require installing them everywhere. `itertools.count` also needs help on Python 3.14.
+            require installing them everywhere. It also rejects `itertools.count`.
             """
             if self.application is not None and (reduced := _reduce_in(self.application, value)):
                 return reduced
@@ -557,11 +559,7 @@ def _class_packer_of(pickling: Any) -> Any:
             if type(value) is itertools.count:
                 return itertools.count, count_arguments(value)
             if type(value) is CodeType:
-                make, args = self.dispatch_table[CodeType](value)
-                if _NO_FILE in args:  # tracebacks need it
-                    return make, tuple(
-                        value.co_filename if arg == _NO_FILE else arg for arg in args
-                    )
+                return reduce_code(value, keeps_file=True)
             return reduce_cached(value) or reduce_annotated(super().reducer_override, value)
 
     return ClassPacker
@@ -589,7 +587,6 @@ def count_arguments(count: Iterator[Any]) -> tuple[Any, ...]:
 
 
 _LRU_WRAPPER: Any = type(functools.lru_cache(len))
-_NO_FILE = "<dynamic-code>"  # the file name of functions since cloudpickle 3.1.2
 _pickling: Any = cloudpickle
 _packer = _packer_of(cloudpickle)
 _class_packer = _class_packer_of(cloudpickle)
@@ -608,14 +605,14 @@ def resolve(module: str, name: str, packed: bytes) -> type:
             return model
     if catalogue is not None:
         return catalogue.find(key, packed)
-    return class_of_caller(key, packed, load_received)
+    return class_of_caller(key, packed, loads)
 
 
 def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> type:
     """Find a class as `resolve` does without a catalog. `load` unpickles the fallback."""
     module, name = key
     if is_outline(packed):
-        return _class_in_use(key) or error_stand_in(packed, _class_in_use) or pickle.loads(packed)
+        return _class_in_use(key) or error_stand_in(packed, _class_in_use) or loads(packed)
     local: Any = sys.modules.get(module)
     if local is None and not is_user_module(module):
         with suppress(ImportError):  # it is installed, and its class may be needed later

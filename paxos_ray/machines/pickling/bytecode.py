@@ -40,6 +40,19 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
             yield from nested_code(constant)
 
 
+def without_positions(value: object) -> object:
+    """Return code or a constant in a form that compares everything but source positions."""
+    if isinstance(value, CodeType):
+        counts = value.co_argcount, value.co_posonlyargcount, value.co_kwonlyargcount
+        names = value.co_names, value.co_varnames, value.co_freevars, value.co_cellvars
+        constants = without_positions(value.co_consts)
+        return value.co_code, value.co_exceptiontable, value.co_flags, counts, names, constants
+    if isinstance(value, tuple | frozenset):
+        return type(value)(map(without_positions, value))
+    # NaN != NaN, and 1 == True
+    return repr(value) if isinstance(value, float | complex | bool) else value
+
+
 def imported_by(code: CodeType, package: str | None) -> Iterator[str]:
     """Yield the user modules that code in `package` imports, and the names imported."""
     for inner in nested_code(code):

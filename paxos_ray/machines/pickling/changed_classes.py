@@ -24,7 +24,6 @@ from paxos_ray.machines.pickling.by_value import (
     Catalogue,
     Find,
     Key,
-    guarded,
     resolve,
     unpack,
     using,
@@ -32,7 +31,7 @@ from paxos_ray.machines.pickling.by_value import (
 from paxos_ray.machines.pickling.database_rows import ROW_MAKERS, complete_row, is_mapped, is_model
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.member_values import is_plain, member_digest
-from paxos_ray.machines.pickling.other_pythons import other_pythons
+from paxos_ray.machines.pickling.unpickling import find_global
 from paxos_ray.machines.values.convert import DURABLE_COLLECTIONS
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -470,8 +469,7 @@ class _FieldUnpickler(pickle._Unpickler):  # noqa: SLF001 - the C version has no
 
     def find_class(self, module: str, name: str) -> Any:
         found = self._loader._find_class(module, name)  # noqa: SLF001
-        found = super().find_class(module, name) if found is None else found
-        return guarded(module, name, found) if other_pythons else found
+        return find_global(super().find_class, module, name) if found is None else found
 
     def _create(self) -> None:
         self.stack[-1] = self._loader._arguments(*self.stack[-2:])  # noqa: SLF001

@@ -1,12 +1,12 @@
 """Loads classes from the pickles that `by_value.pack_class` writes."""
 
-import pickle
 from collections.abc import Callable
 from io import BytesIO
 from typing import Any
 from weakref import WeakSet
 
 from paxos_ray.machines.pickling.applications import VERSION_PACKAGE, with_ordinary_names
+from paxos_ray.machines.pickling.unpickling import Unpickler
 
 Key = tuple[str, str]
 """A class's module and qualified name."""
@@ -20,7 +20,7 @@ def key_of(cls: type) -> Key:
     return module, cls.__qualname__
 
 
-class ClassLoader(pickle.Unpickler):
+class ClassLoader(Unpickler):
     """Creates a new class for each name that `known` does not resolve."""
 
     def __init__(self, packed: bytes, known: Callable[[Key], type | None]) -> None:

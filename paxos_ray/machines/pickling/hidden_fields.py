@@ -5,7 +5,7 @@ from functools import lru_cache
 from io import BytesIO
 from typing import Any, Final
 
-from paxos_ray.machines.pickling.layouts import OUTLINE_START, _InertUnpickler, _Placeholder
+from paxos_ray.machines.pickling.layouts import OUTLINE_START, InertUnpickler, _Placeholder
 
 _FIELD_TABLES: Final = (
     "__dataclass_fields__",
@@ -29,7 +29,7 @@ def hidden_fields_in(packed: bytes) -> tuple[str, ...]:
 
     No code is run or imported. Unpickling errors propagate.
     """
-    record = _InertUnpickler(BytesIO(packed)).load()
+    record = InertUnpickler(BytesIO(packed)).load()
     if packed.startswith(OUTLINE_START):
         _version, _key, _layout, hidden, *_ = record.args
         return tuple(hidden)

@@ -64,7 +64,7 @@ def layouts_in(packed: bytes) -> Mapping[Key, Layout]:
 
     The pickled class itself comes first. Unpickling errors propagate.
     """
-    reader = _InertUnpickler(BytesIO(packed))
+    reader = InertUnpickler(BytesIO(packed))
     pickled = reader.load()
     if packed.startswith(OUTLINE_START):
         _version, key, fields, *_ = pickled.args
@@ -166,12 +166,15 @@ class _Placeholder:
     __setitem__ = add = append = _ignore
 
 
-class _InertUnpickler(pickle._Unpickler):  # noqa: SLF001 - the C version needs real classes
+class InertUnpickler(pickle._Unpickler):  # noqa: SLF001 - the C version needs real classes
+    """Records how a pickle builds its objects, without importing or running anything."""
+
     def __init__(self, file: BytesIO) -> None:
         super().__init__(file)
         self.classes: list[_Placeholder] = []
 
     def find_class(self, module: str, name: str) -> Any:
+        """See `pickle.Unpickler`."""
         if (module, name) in VALUE_TYPES:
             return super().find_class(module, name)
         if name == "_class_setstate":

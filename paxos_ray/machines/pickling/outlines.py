@@ -21,6 +21,7 @@ from paxos_ray.machines.pickling.applications import member_of
 from paxos_ray.machines.pickling.class_loader import Key, key_of
 from paxos_ray.machines.pickling.hidden_fields import hidden_fields
 from paxos_ray.machines.pickling.layouts import OUTLINE_START, Layout, layout_of
+from paxos_ray.machines.pickling.unpickling import loads
 
 VERSION: Final = 1
 
@@ -71,7 +72,7 @@ def generic_model(packed: bytes) -> type | None:
     """
     if pickled_parts := _unpack(packed).generic:
         with suppress(Exception):
-            origin, arguments = pickle.loads(pickled_parts)
+            origin, arguments = loads(pickled_parts)
             return cast(type, origin[arguments])
     return None
 

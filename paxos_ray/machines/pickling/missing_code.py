@@ -1,0 +1,55 @@
+"""Finds the functions in a pickle that cannot run on this Python version, without loading it."""
+
+from contextlib import suppress
+from functools import lru_cache
+from io import BytesIO
+from typing import Any
+
+from paxos_ray.machines.pickling.layouts import InertUnpickler
+from paxos_ray.machines.pickling.stored_code import PYTHON, BareCode, is_generated_name
+
+_GENERATED_IN_BARE_CODE = "recursive_repr.<locals>."
+
+
+@lru_cache(maxsize=256)
+def missing_functions(packed: bytes) -> list[str]:
+    """Return the qualified names of the functions that would load as stubs (see `stored_code`).
+
+    `packed` may consist of several pickles. Do not modify the result.
+    """
+    reader = _Reader(BytesIO(packed))
+    with suppress(Exception):  # `EOFError` after the last one
+        while True:
+            reader.load()
+    return [name for name in dict.fromkeys(reader.missing) if not is_generated_name(name)]
+
+
+class _Reader(InertUnpickler):
+    def __init__(self, file: BytesIO) -> None:
+        super().__init__(file)
+        self.missing: list[str] = []
+
+    def find_class(self, module: str, name: str) -> Any:
+        match module.partition(".")[0], name:
+            case "paxos_ray", "load_code":
+                return self._note
+            case "paxos_ray", "resolve":
+                return self._note_class
+            case "cloudpickle" | "ray", "_builtin_type":
+                other = super().find_class(module, name)
+                return lambda kind: self._note_bare if kind == "CodeType" else other
+        return super().find_class(module, name)
+
+    def _note(self, name: str, text: str, _free: Any, python: str, _bytecode: bytes) -> None:
+        if python != PYTHON and not text:
+            self.missing.append(name)
+
+    def _note_class(self, module: str, name: str, packed: bytes) -> Any:
+        self.missing += missing_functions(packed)
+        return super().find_class(module, name)
+
+    def _note_bare(self, *fields: Any) -> None:
+        bare = BareCode(*fields)
+        is_generated = _GENERATED_IN_BARE_CODE in bare.qualname or "_tuple_new" in bare.names
+        if bare.python != PYTHON and not is_generated:
+            self.missing.append(bare.qualname)

@@ -1,0 +1,207 @@
+"""Pickles code objects so that they outlive the Python version that compiled them.
+
+Every code object is stored as its bytecode, that bytecode's Python version and its source text. The
+same version runs the bytecode, and any other compiles the text. Another version's bytecode never
+becomes a code object, because even creating one can crash the process.
+
+Code has no text if it was not compiled from a readable file, or if it is *bare*: pickled by
+cloudpickle alone, as releases up to 0.18 mostly did. On another version, such code loads as a
+*stub*, which raises when it is called. A stub is pickled as the code that it stands for, so that
+code still runs on its own Python.
+"""
+
+import marshal
+import sys
+from collections.abc import Iterator
+from functools import lru_cache
+from hashlib import blake2b
+from types import CodeType
+from typing import Any, Final, NamedTuple, NoReturn
+
+from paxos_ray.machines.errors import ClassNeeded
+from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.pickling.function_text import (
+    EVALUATES_ANNOTATIONS,
+    NO_FILE,
+    Definition,
+    FunctionText,
+    compiled,
+    definition_of,
+    located,
+)
+
+PYTHON = "{}.{}".format(*sys.version_info)
+"""This Python's major and minor version, which determine bytecode compatibility."""
+
+_MARSHAL_VERSION: Final = 2  # the output of later versions depends on reference counts
+
+_FIRST_OPCODES_OF_3_14: Final = frozenset((34, 60, 69, 97, 128))
+"""The opcodes that code from Python 3.14 can start with. None starts code from 3.11 to 3.13.
+
+Bare code does not name its Python, but no release that wrote it supported a later one.
+"""
+
+_GENERATED: Final = "__create_fn__.<locals>.", "namedtuple.<locals>."
+
+_STUB: Final = """\
+def _function_(*args, **kwargs):
+    from {module} import refuse
+    refuse({name!r}, {python!r}, {digest!r})"""
+
+type Reduction = tuple[Any, tuple[Any, ...]]
+
+
+class _Origin(NamedTuple):
+    """The stored function that code was loaded with, and the code's place in `_functions_in` it."""
+
+    function: FunctionText
+    place: int
+
+
+# These have one row for each distinct function that the process has loaded. The keys are compared
+# by value, and an equal copy may outlive a key, so they cannot be weak.
+_origins: dict[CodeType, _Origin] = {}
+_stubs: dict[CodeType, Reduction] = {}
+
+
+class BareCode(NamedTuple):
+    """The arguments that cloudpickle stores for `CodeType`."""
+
+    argcount: int
+    posonlyargcount: int
+    kwonlyargcount: int
+    nlocals: int
+    stacksize: int
+    flags: int
+    bytecode: bytes
+    constants: tuple[Any, ...]
+    names: tuple[str, ...]
+    varnames: tuple[str, ...]
+    filename: str
+    name: str
+    qualname: str
+    firstlineno: int
+    linetable: bytes
+    exceptiontable: bytes
+    freevars: tuple[str, ...]
+    cellvars: tuple[str, ...]
+
+    @property
+    def python(self) -> str:
+        """The Python version that compiled the code, as far as the bytecode shows."""
+        return "3.14" if self.bytecode[0] in _FIRST_OPCODES_OF_3_14 else "3.13 or earlier"
+
+
+def reduce_code(code: CodeType, keeps_file: bool = False) -> Reduction:
+    """Reduce a code object. With `keeps_file`, tracebacks on the same Python show its file."""
+    file = code.co_filename if keeps_file or code.co_filename.startswith("<") else NO_FILE
+    if stub := _stubs.get(code):
+        return stub
+    return load_code, _stored(code, code.co_qualname, file, _origins.get(code))
+
+
+@lru_cache(maxsize=1024)
+def _stored(code: CodeType, name: str, file: str, _: _Origin | None) -> tuple[Any, ...]:
+    """Return `load_code`'s arguments. Equal code can differ in the other parameters."""
+    bytecode = marshal.dumps(_in_file(code, file), _MARSHAL_VERSION)
+    return name, text_of(code), code.co_freevars, PYTHON, bytecode
+
+
+def _in_file(code: CodeType, file: str) -> CodeType:
+    constants = (_in_file(c, file) if type(c) is CodeType else c for c in code.co_consts)
+    return code.replace(co_filename=file, co_consts=tuple(constants))
+
+
+def text_of(code: CodeType) -> str:
+    """Return the `FunctionText.text` of running or loaded code, or "" if it has none."""
+    if is_generated(code) or is_stub(code):
+        return ""
+    if "_tuple_new" in code.co_names and code.co_varnames[:1] == ("_cls",):  # a named tuple's
+        fields = "".join(f"{name}, " for name in code.co_varnames[1:])
+        return f"lambda _cls, {fields}: _tuple_new(_cls, ({fields}))"
+    if (origin := _origins.get(code)) is None:
+        definition = definition_of(code)
+    elif origin.place == 0:
+        return origin.function.text
+    else:
+        definition = _nested_definition(code, origin)
+    if definition is None:
+        return ""
+    has_annotations = any(each.co_name == "__annotate__" for each in nested_code(code))
+    return FunctionText.of(code, definition).text + EVALUATES_ANNOTATIONS * has_annotations
+
+
+def _nested_definition(code: CodeType, origin: _Origin) -> Definition | None:
+    twins = list(_functions_in(compiled(origin.function)))[origin.place :]
+    return located(twins[0]) if twins and twins[0].co_name == code.co_name else None
+
+
+def _functions_in(code: CodeType) -> Iterator[CodeType]:
+    """Yield nested code in an order that does not depend on how annotations are compiled."""
+    yield code
+    for constant in code.co_consts:
+        if type(constant) is CodeType and constant.co_name != "__annotate__":
+            yield from _functions_in(constant)
+
+
+@lru_cache(maxsize=1024)
+def load_code(name: str, text: str, free: tuple[str, ...], python: str, packed: bytes) -> CodeType:
+    """Reverse `reduce_code`. Pickles refer to this function by name, in `by_name`."""
+    if python != PYTHON and not text:
+        return _stub(name, free, python, packed, (load_code, (name, text, free, python, packed)))
+    function = FunctionText(name, text, free)
+    code: CodeType = marshal.loads(packed) if python == PYTHON else compiled(function)
+    if text:
+        for place, nested in enumerate(_functions_in(code)):
+            _origins.setdefault(nested, _Origin(function, place))
+    return code
+
+
+load_code.__module__ = "paxos_ray.machines.pickling.by_name"
+
+
+def load_bare_code(*fields: Any) -> CodeType:
+    """Stand in for `CodeType` in a pickle."""
+    bare = BareCode(*fields)
+    if bare.python == PYTHON:
+        return CodeType(*fields)
+    content = marshal.dumps(fields, _MARSHAL_VERSION)
+    return _stub(bare.qualname, bare.freevars, bare.python, content, (CodeType, fields))
+
+
+def _stub(
+    name: str, free: tuple[str, ...], python: str, content: bytes, original: Reduction
+) -> CodeType:
+    digest = blake2b(content, digest_size=16).hexdigest()
+    text = _STUB.format(module=__name__, name=name, python=python, digest=digest)
+    stub = compiled(FunctionText(name, text, free))
+    _stubs.setdefault(stub, original)
+    return stub
+
+
+def refuse(name: str, python: str, _digest: str) -> NoReturn:
+    """Raise a stub's error. The digest makes the stubs of different code unequal."""
+    raise ClassNeeded(
+        f"the stored function {name} was compiled by Python {python} and has no source text, so "
+        f"it cannot run on Python {PYTHON}. Replace it, for example in a migration"
+    )
+
+
+def is_stub(code: CodeType) -> bool:
+    """Return whether code stands for a function that cannot run on this Python."""
+    return code in _stubs
+
+
+def is_generated(code: CodeType) -> bool:
+    """Return whether code is a method that `dataclass` or `namedtuple` generated."""
+    return is_generated_name(code.co_qualname)
+
+
+def is_generated_name(qualname: str) -> bool:
+    """Return `is_generated` for the code with this qualified name."""
+    return qualname.startswith(_GENERATED)
+
+
+def has_bare_bytecode(packed: bytes) -> bool:
+    """Return whether a pickle contains bare code."""
+    return b"\x8c\x08CodeType\x94" in packed and b"_builtin_type" in packed
