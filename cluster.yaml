@@ -166,12 +166,12 @@ setup_commands:
     { test "$(~/venv/bin/python -V 2>&1)" = "Python $PYTHON" ||
     ~/.local/bin/uv venv --clear --python $PYTHON ~/venv; } &&
     ~/.local/bin/uv pip install -p ~/venv/bin/python --reinstall-package paxos-ray
-    "$HOME/paxos_ray[http,archive,encryption]" "s3fs>=2025.3" "ray[default]==$RAY"
+    "$HOME/paxos_ray[http,archive,encryption]" "s3fs>=2027.1" "ray[default]==$RAY"
   - grep -qs venv/bin ~/.bashrc || sed -i '1i export PATH=$HOME/venv/bin:$PATH' ~/.bashrc
 
 head_setup_commands:
   # The autoscaler on the head starts the other nodes. Its boto3 must be compatible with s3fs.
-  - ~/.local/bin/uv pip install -p ~/venv/bin/python boto3 "s3fs>=2025.3"
+  - ~/.local/bin/uv pip install -p ~/venv/bin/python boto3 "s3fs>=2027.1"
 
 # RAY_AUTH_MODE is also set for each command, so that a shell that does not read .bashrc cannot
 # start a node without authentication.
@@ -180,7 +180,7 @@ head_setup_commands:
 # nodes wait up to ten minutes for it. Its instance must keep the same address (see
 # docs/deployment.md). Each node's zone comes from the cloud provider.
 #
-# With Ray 2.61 or later, the head can store its state on its own disk instead (see
+# The head can store its state on its own disk instead (see
 # docs/deployment.md). To do so, omit the password and replace the first two variables below with
 # RAY_gcs_storage=rocksdb RAY_gcs_storage_path=/home/ubuntu/ray-head
 #

@@ -44,7 +44,7 @@ scrape_configs:
     static_configs: [{targets: ["127.0.0.1:%d"]}]
     %s
 """
-_TOKEN = Path("~/.ray/auth_token").expanduser()  # newer Ray releases require it for scraping
+_TOKEN = Path("~/.ray/auth_token").expanduser()  # Ray requires it for scraping
 
 
 class Fault(NamedTuple):

@@ -72,8 +72,7 @@ class Deadline:
 async def within[T](work: Awaitable[T], limit_s: float | None) -> T:
     """Await `work`, or cancel it and raise `TimeoutError` after `limit_s` seconds.
 
-    On Python 3.11, `asyncio.wait_for` ignores a cancellation that arrives as its work finishes, so
-    a loop around it would keep running.
+    Unlike `asyncio.wait_for`, this starts the work even if no time is left.
     """
     async with asyncio.timeout(limit_s):
         return await work

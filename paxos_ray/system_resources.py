@@ -25,9 +25,7 @@ _REUSED_BUFFER_BYTES = 16 << 20
 
 def usable_cores() -> int:
     """Return the number of CPU cores this process may use. The machine may have more."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    return os.process_cpu_count() or 1
 
 
 def thread_clock() -> int:

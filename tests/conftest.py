@@ -151,7 +151,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """
     if names_files(config):
         return 0
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    cores = os.process_cpu_count()
     return min((cores or 1) + 1, MAX_PROCESSES)
 
 

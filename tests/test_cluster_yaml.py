@@ -146,7 +146,7 @@ def test_all_nodes_have_the_same_python_and_ray(config: Config, tmp_path: Path) 
     shell(install, tmp_path)
     (packages,) = commands.read_text().splitlines()
     assert packages.endswith(
-        f"{tmp_path}/paxos_ray[http,archive,encryption] s3fs>=2025.3 ray[default]=={ray}"
+        f"{tmp_path}/paxos_ray[http,archive,encryption] s3fs>=2027.1 ray[default]=={ray}"
     )
     (tmp_path / "venv/bin/python").write_text("#!/bin/sh\necho Python 3.11.0\n")
     shell(install, tmp_path)

@@ -137,33 +137,15 @@ def test_a_thread_can_fork_while_it_holds_a_lock(kind: str) -> None:
     """)
 
 
-def test_a_child_can_compute_a_property_that_another_thread_is_computing() -> None:
-    run("""
-        from functools import cached_property
-        from paxos_ray.fork_safety import renew_property_locks
-
-        @renew_property_locks
-        class Order:
-            @cached_property
-            def total(self):
-                pause()
-
-        with paused_in(lambda: Order().total):
-            in_child(lambda: Order().total)
-    """)
-
-
 @pytest.mark.slow
 def test_the_globals_and_classes_of_the_package_hold_no_other_locks() -> None:
-    """Finds the locks in singletons and cached properties, which the source does not show."""
+    """Finds the locks in singletons, which the source does not show."""
     check = """
-        from functools import cached_property
-
         def is_own(cls):
             return cls.__module__.startswith("paxos_ray")
 
         locks = type(threading.Lock()), type(threading.RLock()), threading.Condition
-        holders = cached_property, threading.Event, threading.Semaphore
+        holders = threading.Event, threading.Semaphore
         seen = {id(namespace[name]) for namespace, name, _ in fork_safety._locks}
         pending = [(module.__name__, module) for module in modules]
         for path, owner in pending:
@@ -204,23 +186,6 @@ def test_a_child_undoes_only_the_changes_of_other_threads_latest_first() -> None
         with paused_in(change), temporary_change(lambda: undone.append("own")):
             in_child(lambda: (check(), in_child(check)))
             assert undone == ["finished"]
-    """)
-
-
-def test_a_child_collects_garbage_although_its_parent_is_reading_a_stack() -> None:
-    run("""
-        import gc
-        from paxos_ray.frames import frames_of
-
-        class Coroutine:
-            cr_frame = property(lambda _: pause())
-
-        def check():
-            assert gc.isenabled()
-
-        with paused_in(lambda: frames_of(0, Coroutine())):
-            assert not gc.isenabled()
-            in_child(check)
     """)
 
 

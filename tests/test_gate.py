@@ -42,7 +42,7 @@ def test_each_entry_names_tests_that_exist() -> None:
             "cluster/test_node_loss.py::test_the_only_host_is_replaced_through_its_starter_twice",
             "clusters",
         ),
-        ("released/test_pipelines.py::test_stored_runs_continue[0.14.0]", "slow"),
+        ("released/test_pipelines.py::test_stored_runs_continue[0.14.0]", "released"),
         ("cluster_files/test_new.py::test_new", "slow"),
     ],
 )

@@ -19,7 +19,6 @@ import ray
 import typer
 import yaml
 from packaging.requirements import Requirement
-from packaging.version import Version
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 from pydantic.alias_generators import to_camel
 from ray._private.resource_and_label_spec import ResourceAndLabelSpec
@@ -253,12 +252,11 @@ def test_ray_s_autoscaler_can_read_it(file: Path, config: Config) -> None:
     citizens = [group for name, group in types.items() if name.startswith("citizen")]
     assert sum(group["min_workers"] for group in citizens) == 5
     assert all(group["resources"]["CPU"] >= 1 for group in citizens)
-    if Version(ray.__version__) >= Version(config["spec"]["rayVersion"]):  # 2.49 ignores labels
-        for group in citizens:
-            assert group["labels"] == {"ray.io/market-type": "on-demand", "pool": "island"}
-        if file == IN_MEMORY:
-            assert types["gpu"]["resources"]["GPU"] == 1
-            assert types["spot"]["labels"] == {"ray.io/market-type": "spot"}
+    for group in citizens:
+        assert group["labels"] == {"ray.io/market-type": "on-demand", "pool": "island"}
+    if file == IN_MEMORY:
+        assert types["gpu"]["resources"]["GPU"] == 1
+        assert types["spot"]["labels"] == {"ray.io/market-type": "spot"}
 
 
 def test_the_package_supports_the_version_of_ray(spec: Spec) -> None:
@@ -404,8 +402,7 @@ def test_a_broken_copy_is_rejected(
 
 def test_ray_drains_a_pod_for_nearly_all_of_its_grace_period(spec: Spec) -> None:
     variable = "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"
-    if Version(ray.__version__) >= Version(spec.ray_version):
-        assert hasattr(ray._private.ray_constants, variable)
+    assert hasattr(ray._private.ray_constants, variable)
     for group in spec.worker_group_specs:
         pod = group.template.spec
         variables = {each.name: each.value for each in pod.containers[0].env}

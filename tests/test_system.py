@@ -268,31 +268,3 @@ def test_only_the_orphans_with_a_mark_are_killed() -> None:
     assert {first, second} & system.processes().keys() == {second}
     system.kill_marked(range(mark, mark + 2))
     assert second not in system.processes()
-
-
-LEAVING_THREAD = """
-import gc, threading
-from paxos_ray.frames import frames_of
-
-is_deep, may_leave = threading.Event(), threading.Event()
-
-def descend(depth):
-    if depth:
-        return descend(depth - 1)
-    is_deep.set()
-    may_leave.wait()
-
-thread = threading.Thread(target=descend, args=(200,), daemon=True)
-thread.start()
-is_deep.wait()
-gc.collect()
-gc.set_threshold(100)
-gc.callbacks.append(lambda *_: (may_leave.set(), thread.join()))
-names = [frame.f_code.co_name for frame in frames_of(thread.ident)]
-print(names.count("descend"), gc.isenabled())
-"""
-
-
-def test_a_garbage_collection_does_not_crash_the_reading_of_a_stack() -> None:
-    command = [sys.executable, "-c", LEAVING_THREAD]
-    assert subprocess.check_output(command, text=True, timeout=60).split() == ["201", "True"]

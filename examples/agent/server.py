@@ -2,7 +2,7 @@
 
 A crash never repeats a completed model or tool call.
 
-    pip install 'pydantic-ai-slim>=2.85,<3' 'fastapi>=0.115,<1' 'uvicorn>=0.30,<1' 'ray[serve]'
+    pip install 'pydantic-ai-slim>=2.86,<3' 'fastapi>=0.172,<1' 'uvicorn>=0.59,<1' 'ray[serve]'
     python examples/agent/server.py
 
     curl localhost:8000/chats/ann/ask -H 'Idempotency-Key: q1' --json '{"text": "My rope tore"}'

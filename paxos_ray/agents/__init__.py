@@ -7,7 +7,7 @@ from importlib.util import find_spec
 
 if find_spec("pydantic_ai") is None:
     raise ModuleNotFoundError(
-        "paxos_ray.agents needs Pydantic AI: pip install 'pydantic-ai-slim>=2.85,<3'",
+        "paxos_ray.agents needs Pydantic AI: pip install 'pydantic-ai-slim>=2.86,<3'",
         name="pydantic_ai",
     )
 

@@ -5,7 +5,7 @@ only the page tables, which takes a few milliseconds per 100 MB, and the two pro
 copy-on-write. A thread would block the parent, and a fresh process would need to be sent the state
 first.
 
-Since 3.12, Python warns about forking a multithreaded process, such as a citizen. The child has
+Python warns about forking a multithreaded process, such as a citizen. The child has
 only the thread that forked, so locks held by other threads are never released in it. Forking is
 safe here because the child takes none of those locks:
 

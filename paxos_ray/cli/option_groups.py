@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from functools import wraps
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
-from paxos_ray.machines.pickling.annotations import signature_of
-
 
 @dataclass(frozen=True)
 class After:
@@ -53,9 +51,10 @@ def _parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
     The parameters are keyword-only so that a required one can follow one with a default.
     """
     types = get_type_hints(function, include_extras=True)
+    declared = inspect.signature(function)  # noqa: TID251 - `signature_of` would slow down `--help`
     return [
         parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY, annotation=types[name])
-        for name, parameter in signature_of(function).parameters.items()
+        for name, parameter in declared.parameters.items()
     ]
 
 

@@ -81,7 +81,7 @@ def _finalize() -> None:
         _start_exit_thread()
     elif os.getpid() not in _exit_threads:
         _exit_threads[os.getpid()] = threading.current_thread()
-        _run_hooks()  # from Python 3.13, it is too late for a new thread to be joined
+        _run_hooks()  # it is too late for a new thread to be joined
 
 
 def _start_exit_thread() -> None:

@@ -88,12 +88,7 @@ async def in_thread[T](work: Callable[..., T], *arguments: Any) -> T:
             loop.call_soon_threadsafe(set_outcome, future, *outcome)
         del outcome, future  # avoid a cycle: an exception's traceback references this frame
 
-    try:
-        threading.Thread(target=run, args=[future], name="paxos_ray request", daemon=True).start()
-    except RuntimeError:
-        # Python 3.12 cannot start threads at shutdown, so the clients just wait for the exit.
-        if threading.main_thread().is_alive() or loop not in _shared:
-            raise
+    threading.Thread(target=run, args=[future], name="paxos_ray request", daemon=True).start()
     try:
         return await future
     finally:

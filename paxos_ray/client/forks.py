@@ -2,7 +2,7 @@
 
 A child inherits the locks that other threads hold, and nothing releases them. A client that is
 connecting takes some that the child needs for its own connection: those of the modules that it
-imports, of OpenSSL and the resolver, and in Python 3.11, of `functools.cached_property`.
+imports, and those of OpenSSL and the resolver.
 """
 
 import asyncio

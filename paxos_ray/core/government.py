@@ -17,7 +17,6 @@ from pydantic import (
 
 from paxos_ray.core.errors import InvalidCitizen, InvalidGovernment
 from paxos_ray.core.position import Ballot, Position
-from paxos_ray.fork_safety import renew_property_locks
 
 Cookie = StrictStr | StrictInt
 Republic = StrictStr | StrictInt
@@ -66,7 +65,6 @@ class Citizen(_Model):
             raise InvalidCitizen(_first_error(error)) from None
 
 
-@renew_property_locks
 class Government(_Model):
     """An island's configuration: its leader, its voters and its other citizens.
 

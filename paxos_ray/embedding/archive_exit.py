@@ -4,7 +4,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 from paxos_ray.embedding.running import RunningIsland
@@ -26,10 +26,7 @@ class _LateExecutor(ThreadPoolExecutor):
         def run() -> None:
             settle(future, *outcome_of(lambda: function(*args, **kwargs)))
 
-        try:
-            threading.Thread(target=run, name="paxos_ray store", daemon=True).start()
-        except RuntimeError:  # Python 3.12 starts no threads while it exits
-            run()
+        threading.Thread(target=run, name="paxos_ray store", daemon=True).start()
         return future
 
 
@@ -40,8 +37,7 @@ def keep_stores_usable() -> None:
     about to shut theirs down.
     """
     if (asyn := sys.modules.get("fsspec.asyn")) is not None:
-        with suppress(RuntimeError):  # its loop was never used, and cannot start now
-            asyn.get_loop().set_default_executor(_LateExecutor())
+        asyn.get_loop().set_default_executor(_LateExecutor())
 
 
 @contextmanager
@@ -54,11 +50,10 @@ def stores_running() -> Iterator[None]:
         # A program may close the loop, and one inherited through a fork claims to be running.
         if loop is not None and not (loop.is_closed() or loop.is_running()):
             thread = threading.Thread(target=loop.run_forever, name="paxos_ray stores", daemon=True)
-            with suppress(RuntimeError):  # Python 3.12 starts no threads while it exits
-                thread.start()
-                asyn.iothread[0] = thread  # fsspec rejects blocking calls without one
-                cleanup.callback(thread.join, _LOOP_STOP_S)
-                cleanup.callback(loop.call_soon_threadsafe, loop.stop)
+            thread.start()
+            asyn.iothread[0] = thread  # fsspec rejects blocking calls without one
+            cleanup.callback(thread.join, _LOOP_STOP_S)
+            cleanup.callback(loop.call_soon_threadsafe, loop.stop)
         yield
 
 

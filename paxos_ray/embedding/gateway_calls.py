@@ -32,7 +32,7 @@ class GatewayWelcome(NamedTuple):
     has_secret: bool
     """Whether the secret is also the island's, rather than only the gateway's."""
     python: str
-    """The Python version that runs the island's actors, such as `3.12`."""
+    """The Python version that runs the island's actors, such as `3.14`."""
     history: tuple[str, ...] = ()
     """See `ClientWelcome`, also for the next field."""
     follows_stop: bool = False

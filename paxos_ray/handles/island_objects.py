@@ -367,8 +367,6 @@ class IslandObjects:
           each time. Change the model.
         - A set of dataclasses or models inside a value, or a dict that uses them as keys. Use a
           list.
-        - A field with an alias, before pydantic 2.11. Set `populate_by_name=True`.
-        - An IP address, with pydantic 2.7. Use a recent version of pydantic.
         """
         return handles.Map(self._client, name, of)
 

@@ -4,7 +4,7 @@ from importlib.util import find_spec
 
 if find_spec("fastapi") is None:
     raise ModuleNotFoundError(
-        "HTTP needs FastAPI: pip install 'fastapi>=0.115,<1' 'uvicorn>=0.30,<1'", name="fastapi"
+        "HTTP needs FastAPI: pip install 'fastapi>=0.172,<1' 'uvicorn>=0.59,<1'", name="fastapi"
     )
 
 from paxos_ray.http.actions import Action, action

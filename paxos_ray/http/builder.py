@@ -15,7 +15,7 @@ from pydantic import Field, TypeAdapter, ValidationError, create_model
 from paxos_ray import Actors, InvalidArgument, TimedOut
 from paxos_ray.http.actions import Action, Kind
 from paxos_ray.http.bodies import JsonRequest
-from paxos_ray.http.dependencies import ENDS_WITH_ENDPOINT, DeferredResponse, OpenDependencies
+from paxos_ray.http.dependencies import DeferredResponse, OpenDependencies
 from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
 from paxos_ray.http.operations import Names, remove_title
 from paxos_ray.http.paths import escaped
@@ -117,8 +117,7 @@ class Builder:
                 204: {"description": "The client has already received the `end` event."},
             },
         )
-        if not ENDS_WITH_ENDPOINT:
-            self._open_dependencies.warn_of(cast(APIRoute, self._api.routes[-1]).dependant)
+        self._open_dependencies.warn_of(cast(APIRoute, self._api.routes[-1]).dependant)
         self._add(
             f"{_RUN}/cancel",
             "cancel",
@@ -208,7 +207,7 @@ class Builder:
                 except TimedOut:
                     self._open_dependencies.warn_after_timeout(request.scope)
                     raise
-                if isinstance(answered, DeferredResponse | EventStream) and not ENDS_WITH_ENDPOINT:
+                if isinstance(answered, DeferredResponse | EventStream):
                     self._open_dependencies.warn_in(request.scope)
                 answered.raw_headers += response.raw_headers  # headers set by dependencies
                 return answered

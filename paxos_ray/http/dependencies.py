@@ -8,22 +8,15 @@ even if the call is slow.
 
 import inspect
 import logging
-import re
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
-import fastapi
 from fastapi import Response
 from fastapi.dependencies.models import Dependant
 from starlette.types import Receive, Scope, Send
 
 log = logging.getLogger("paxos_ray")
-
-_VERSION: Final = tuple(map(int, re.findall(r"\d+", fastapi.__version__)))
-
-ENDS_WITH_ENDPOINT: Final = _VERSION < (0, 118)
-"""Whether FastAPI closes every dependency when the endpoint returns."""
 
 
 class DeferredResponse(Response):
@@ -58,9 +51,8 @@ class OpenDependencies:
             log.warning(
                 "the dependency %s stays open while a request follows a run or waits, so a few "
                 "clients can use up a pool of database connections. Declare it with "
-                'Depends(..., scope="function")%s',
+                'Depends(..., scope="function")',
                 name,
-                "" if _VERSION >= (0, 121, 1) else ", which needs FastAPI 0.121.1",
             )
 
     def warn_after_timeout(self, scope: Scope) -> None:
@@ -82,7 +74,7 @@ class OpenDependencies:
 
 def _endpoint_of(scope: Scope) -> Dependant:
     """Return a request's endpoint, including the application-level dependencies."""
-    # Newer FastAPI versions do not copy an included route. They store the additions separately.
+    # FastAPI does not copy an included route. It stores the additions separately.
     included = scope.get("fastapi", {}).get("effective_route_context")
     endpoint: Dependant = getattr(included, "dependant", None) or scope["route"].dependant
     return endpoint
@@ -94,7 +86,7 @@ def _yielding(dependant: Dependant, scopes: tuple[str | None, ...]) -> Iterator[
         function: Any = each.call
         while isinstance(function, partial):
             function = function.func
-        if getattr(each, "scope", None) in scopes and _yields(function):
+        if each.scope in scopes and _yields(function):
             yield getattr(function, "__qualname__", type(function).__qualname__)
         yield from _yielding(each, scopes)
 

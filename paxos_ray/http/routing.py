@@ -115,8 +115,7 @@ def router(
     A `yield` dependency sees the exception that ends a request. With `scope="function"`, it exits
     before a stream or a `wait_s` wait begins. It stays open while a call waits for its result, so
     it sees the error even from a slow method. The router warns about dependencies with a longer
-    scope. Use FastAPI 0.121.1 or later: earlier versions do not have this option, and some hide 422
-    errors from all dependencies.
+    scope.
 
     #### Arguments and JSON
 

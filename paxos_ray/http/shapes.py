@@ -25,25 +25,17 @@ from typing import (
     get_type_hints,
 )
 
-import typing_extensions
 from pydantic import BaseModel
 from pydantic.dataclasses import is_pydantic_dataclass, rebuild_dataclass
-from typing_extensions import is_typeddict
 
 from paxos_ray import InvalidArgument, TenantKey
-from paxos_ray.fork_safety import renew_property_locks
 
 MARK: Final[Any] = get_args(TenantKey)[1]
 
 COLLECTIONS: Final = (list, tuple, set, frozenset, deque)
 """Collection types that validators and defaults often substitute for one another."""
 
-_WRAPPERS: Final = tuple(
-    getattr(module, name)
-    for module in (typing, typing_extensions)
-    for name in ("Annotated", "Final", "NotRequired", "ReadOnly", "Required", "Union")
-    if hasattr(module, name)
-)
+_WRAPPERS: Final = (Final, typing.NotRequired, typing.ReadOnly, typing.Required, UnionType)
 
 
 class _Type(NamedTuple):
@@ -53,7 +45,6 @@ class _Type(NamedTuple):
     arguments: tuple[Any, ...] = ()
 
 
-@renew_property_locks
 class Shape:
     """The types that any of the given annotations allow for a value.
 
@@ -149,12 +140,12 @@ class Shape:
 
     @cached_property
     def _typed_dicts(self) -> list[_Type]:
-        return [each for each in self._types if is_typeddict(each.origin)]
+        return [each for each in self._types if _is_typed_dict(each.origin)]
 
     @cached_property
     def _mappings(self) -> list[_Type]:
         classes = (each for each in self._types if isinstance(each.origin, type))
-        plain = (each for each in classes if not is_typeddict(each.origin))
+        plain = (each for each in classes if not _is_typed_dict(each.origin))
         return [each for each in plain if issubclass(each.origin, Mapping)]
 
     @cached_property
@@ -211,10 +202,15 @@ def _declares_key(types: Iterable[_Type]) -> bool:
     return False
 
 
+def _is_typed_dict(origin: Any) -> bool:
+    """Unlike `typing.is_typeddict`, this also recognizes those from `typing_extensions`."""
+    return type(origin).__name__ == "_TypedDictMeta"
+
+
 def _has_fields(origin: Any) -> bool:
     if not isinstance(origin, type):
         return False
-    is_record = is_typeddict(origin) or dataclasses.is_dataclass(origin)
+    is_record = _is_typed_dict(origin) or dataclasses.is_dataclass(origin)
     return is_record or issubclass(origin, BaseModel) or hasattr(origin, "_fields")
 
 
@@ -224,7 +220,7 @@ def _types_in(annotation: Any) -> Iterator[_Type]:
     if origin is Annotated:
         is_key = any(each is MARK or each is TenantKey for each in arguments)
         yield from [_Type(MARK)] if is_key else _types_in(arguments[0])
-    elif origin is UnionType or any(origin is each for each in _WRAPPERS):
+    elif any(origin is each for each in _WRAPPERS):
         for member in arguments:
             yield from _types_in(member)
     elif type(origin).__name__ == "TypeAliasType":  # from `typing` or `typing_extensions`
@@ -233,8 +229,7 @@ def _types_in(annotation: Any) -> Iterator[_Type]:
     elif isinstance(origin, typing.NewType):
         yield from _types_in(origin.__supertype__)
     elif isinstance(origin, TypeVar):
-        default = getattr(origin, "__default__", None)
-        for each in (origin.__bound__, default, *origin.__constraints__):
+        for each in (origin.__bound__, origin.__default__, *origin.__constraints__):
             yield from _types_in(each)
     elif isinstance(origin, dataclasses.InitVar):
         yield from _types_in(origin.type)

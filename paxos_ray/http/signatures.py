@@ -5,13 +5,12 @@ import json
 import logging
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Annotated, Any, NotRequired, cast, get_type_hints
+from typing import Annotated, Any, NotRequired, TypedDict, cast, get_type_hints
 
 from fastapi import params
 from fastapi.exceptions import RequestValidationError
 from pydantic import AliasChoices, ConfigDict, Field, PydanticUserError, TypeAdapter
 from pydantic.fields import FieldInfo
-from typing_extensions import TypedDict
 
 from paxos_ray import InvalidArgument, RateGrant
 from paxos_ray.http.problems import NotJson

@@ -100,10 +100,11 @@ def stay_connected(address: str, timeout_s: float | None = None) -> None:
     """
     address = _without_query(address)
     # Outside the lock, so that each thread waits only for its own timeout.
-    port_open = ray.is_initialized() or _check_address(address, timeout_s)
+    if not ray.is_initialized():
+        _check_address(address, timeout_s)
     with _connecting:
         if not ray.is_initialized():
-            _init_ray(address, port_open)
+            _init_ray(address)
 
 
 def embedded() -> AbstractContextManager[Cluster]:
@@ -119,7 +120,8 @@ def embedded() -> AbstractContextManager[Cluster]:
 
 def _connect(address: str) -> None:
     address = _without_query(address)
-    _init_ray(address, _check_address(address, None))
+    _check_address(address, None)
+    _init_ray(address)
 
 
 def _without_query(address: str) -> str:
@@ -128,7 +130,7 @@ def _without_query(address: str) -> str:
     return match[1] if match else address
 
 
-def _check_address(address: str, timeout_s: float | None) -> bool:
+def _check_address(address: str, timeout_s: float | None) -> None:
     """Raise `NoCluster` if the address is malformed, and otherwise call `_check_port`."""
     if "@" in address and "://" not in address.removeprefix("ray://"):
         raise NoCluster(
@@ -139,15 +141,15 @@ def _check_address(address: str, timeout_s: float | None) -> bool:
         raise NoCluster(
             "a Ray cluster's address ends with its port. A gateway's starts with paxos-ray://"
         )
-    return _check_port(address, timeout_s)
+    _check_port(address, timeout_s)
 
 
-def _init_ray(address: str, port_open: bool) -> None:
+def _init_ray(address: str) -> None:
     namespace = os.environ.get("RAY_NAMESPACE") or None  # within Ray, only Ray Client reads it
     try:
         ray.init(address, namespace=namespace, logging_level=logging.ERROR, log_to_driver=False)
     except (OSError, RuntimeError, ValueError, RayError) as error:
-        raise _no_cluster(address, error, port_open) from None
+        raise _no_cluster(address, error) from None
 
 
 def _start_ray() -> None:
@@ -225,8 +227,8 @@ def _current_cluster() -> Cluster:
     return Cluster(ray.get_runtime_context().gcs_address, resources.get("CPU", 0.0))
 
 
-def _check_port(address: str, timeout_s: float | None) -> bool:
-    """Return True if something is listening at `address`, or False if it has no port.
+def _check_port(address: str, timeout_s: float | None) -> None:
+    """Check that a Ray cluster may be listening at `address`, if it has a port.
 
     Raises `NoCluster` if nothing or another kind of server is listening, because Ray would keep
     retrying for minutes. A silent server may be a busy head, so without `timeout_s` it only causes
@@ -236,12 +238,12 @@ def _check_port(address: str, timeout_s: float | None) -> bool:
 
     machine, _, port = address.removeprefix("ray://").rpartition(":")
     if not machine or not port.isdecimal():
-        return False
+        return
     deadline = Deadline(max(timeout_s or 0, _CONNECT_TIMEOUT_S))
     try:
         response = _first_bytes(machine.strip("[]"), int(port), len(MARK), deadline)
     except (OSError, OverflowError) as error:
-        raise _no_cluster(address, error, False) from None
+        raise _no_cluster(address, error) from None
     advice = f"use the address paxos-ray://{machine}:{port}"
     if response == MARK:
         raise NoCluster(f"the server at {address} is a gateway, not a Ray cluster: {advice}")
@@ -252,7 +254,6 @@ def _check_port(address: str, timeout_s: float | None) -> bool:
         log.warning("the server at %s is not responding, so Ray will retry. %s", address, advice)
     elif response[3:4] not in (b"", _HTTP2_SETTINGS) and not uses_tls():
         raise NoCluster(f"no Ray cluster at {address}: another kind of server is there. {advice}")
-    return True
 
 
 def _first_bytes(machine: str, port: int, size: int, deadline: Deadline) -> bytes | None:
@@ -274,11 +275,8 @@ def _first_bytes(machine: str, port: int, size: int, deadline: Deadline) -> byte
     return None
 
 
-def _no_cluster(address: str, error: Exception, port_open: bool) -> NoCluster:
-    """Build the error for a failed Ray connection from Ray's message and some advice.
-
-    `port_open` indicates whether something is listening at the address.
-    """
+def _no_cluster(address: str, error: Exception) -> NoCluster:
+    """Build the error for a failed Ray connection from Ray's message and some advice."""
     where = "on this machine" if address == "auto" else f"at {redact_url(address)}"
     reason = redact_text(str(error), address).strip() or type(error).__name__
     if _VERSION_MISMATCH in reason:
@@ -286,15 +284,8 @@ def _no_cluster(address: str, error: Exception, port_open: bool) -> NoCluster:
             f"the Ray cluster {where} runs different versions: {reason}\nUse exactly the same "
             "versions of Ray and Python as the cluster."
         )
-    if isinstance(error, RayError):  # an AuthenticationError, added in Ray 2.52
+    if isinstance(error, RayError):  # an AuthenticationError
         return NoCluster(f"the Ray cluster {where} rejected this process: {reason}")
-    if port_open:  # up to 2.60, Ray does not say that the token is wrong or missing
-        return NoCluster(
-            f"no Ray cluster {where}: {reason}\n"
-            "A process listens at that address. If it is a cluster with token authentication, set "
-            "RAY_AUTH_MODE=token, and put the cluster's token in ~/.ray/auth_token or "
-            "RAY_AUTH_TOKEN."
-        )
     return NoCluster(
         f"no Ray cluster {where}: {reason}\n"
         "Start one with `ray start --head`, or name one with --address or RAY_ADDRESS. If the head "

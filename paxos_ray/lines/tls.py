@@ -98,8 +98,7 @@ class Trust:
     def _load(self) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=self._authority or None)
         if self._authority:
-            # The defaults reject an intermediate certificate before Python 3.13, and from then on
-            # an authority without the key usage extension, which `openssl req -x509` omits.
-            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            # The defaults reject an authority without the key usage extension, which
+            # `openssl req -x509` omits.
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         return context

@@ -157,7 +157,7 @@ class Raise(NamedTuple):
 
 
 class Runs(NamedTuple):
-    """Record the Python version that all citizens now run, such as `3.12`.
+    """Record the Python version that all citizens now run, such as `3.14`.
 
     Only that version can replay subsequent calls to deployed objects. Requires feature level 4.
     """

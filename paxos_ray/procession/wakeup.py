@@ -7,8 +7,6 @@ class Wakeup:
     """A one-shot event.
 
     Unlike `threading.Event`, it can be set by a finalizer, which may run in the middle of any call.
-    `SimpleQueue` allows this too, but in Python 3.11 its `get` never returns if the thread is
-    stalled for longer than the timeout.
     """
 
     __slots__ = ("_unset",)

@@ -10,7 +10,6 @@ import logging
 import os
 import re
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -24,7 +23,6 @@ from ray.runtime_env import RuntimeEnv
 from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.pickling import by_value
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.process_changes import replace
@@ -68,31 +66,6 @@ def wrap_shutdown(wrap: Callable[[Callable[..., None]], Callable[..., None]]) ->
     client_connect.disconnect = wrap(client_connect.disconnect)
 
 
-_first_query_lock = module_lock(globals(), "_first_query_lock", threading.Lock)
-
-
-@uses_private_ray("lock the first query of the cluster", _skip)
-def lock_first_query() -> None:
-    """Add a lock around the connection setup for `ray.nodes` and similar functions.
-
-    Ray 2.49 opens this connection on first use, without a lock. If a second thread uses it before
-    it is open, Ray aborts the process.
-    """
-    from ray._private.state import state
-
-    shared = cast("Any", state)
-    if connect := getattr(shared, "_check_connected", None):  # later releases have a lock
-
-        def locked() -> None:
-            with _first_query_lock:
-                connect()
-
-        shared._check_connected = locked  # noqa: SLF001
-
-
-lock_first_query()
-
-
 @uses_private_ray("recognize Ray Client", lambda: False)
 def has_ray_client() -> bool:
     """Return whether this process is connected through Ray Client. There is no public API."""
@@ -125,7 +98,7 @@ def ray_client_id() -> str | None:
 def session_name() -> str:
     """Return the unique name of the running cluster, or "" without a direct connection.
 
-    Only recent releases of Ray have `get_session_name`, which returns the same.
+    Ray's `get_session_name` fails without one.
     """
     node = ray._private.worker.global_worker.node  # noqa: SLF001
     return "" if node is None else str(node.session_name)
@@ -367,17 +340,6 @@ An actor must request some resource, or Ray places it on a random node.
 """
 
 
-@uses_private_ray("keep a restarted coordinator off spot nodes", lambda: False)
-def _has_fallbacks() -> bool:
-    from ray._common.ray_option_utils import actor_options
-
-    return "fallback_strategy" in actor_options
-
-
-HAS_FALLBACKS = _has_fallbacks()
-"""Whether an actor can have several label selectors, tried in order. Not supported in Ray 2.49."""
-
-
 @uses_private_ray("avoid busy nodes", partial(NodeAffinitySchedulingStrategy, soft=True))
 def spilling_affinity(node: str) -> Any:
     """Return a scheduling strategy for `node` that spills over if it is gone or full.
@@ -556,12 +518,10 @@ def upload_files(runtime_env: dict[str, Any]) -> dict[str, Any]:
     from ray._private.runtime_env.working_dir import upload_working_dir_if_needed
 
     uploads: list[Any] = [upload_py_modules_if_needed, upload_working_dir_if_needed]
+    include_gitignore = os.environ.get("RAY_RUNTIME_ENV_IGNORE_GITIGNORE") != "1"
     with tempfile.TemporaryDirectory() as scratch_dir:
+        options = {"scratch_dir": scratch_dir, "include_gitignore": include_gitignore}
         for upload in uploads:
-            options: dict[str, Any] = {"scratch_dir": scratch_dir}
-            if "include_gitignore" in signature_of(upload).parameters:  # not in Ray 2.49
-                ignores = os.environ.get("RAY_RUNTIME_ENV_IGNORE_GITIGNORE")
-                options["include_gitignore"] = ignores != "1"
             signature_of(upload).bind(runtime_env, **options)
             try:
                 runtime_env = upload(runtime_env, **options)

@@ -9,8 +9,7 @@ from typing import Any, Final, cast
 
 from paxos_ray.wire.errors import UnsupportedRay
 
-OLDEST_TESTED: Final = "2.49"
-NEWEST_TESTED: Final = "2.61"
+TESTED_RAY: Final = "2.61"
 
 _API_CHANGE_ERRORS: Final = (
     ImportError,
@@ -26,7 +25,7 @@ def unsupported_ray(purpose: str, cause: object) -> UnsupportedRay:
     version = getattr(sys.modules.get("ray"), "__version__", "")
     return UnsupportedRay(
         f"paxos_ray cannot {purpose} with Ray {version} ({cause}). It is tested with Ray "
-        f"{OLDEST_TESTED} to {NEWEST_TESTED}: install one of these, or a newer paxos_ray"
+        f"{TESTED_RAY}: install that version, or a newer paxos_ray"
     )
 
 

@@ -202,7 +202,7 @@ class Settings:
         keep_s: How long each point in time stays in the archive, in seconds.
         island: The island's name, which is written to the archive.
         launch: The ID of this launch of a stored island. Later launches have greater IDs.
-        python: The Python version that a stored island was launched with, such as `3.12`.
+        python: The Python version that a stored island was launched with, such as `3.14`.
         archive_folder: The number and cluster ID of the archive directory that a stored island
             continues. With None, an island with a new cluster ID gets a new directory.
         is_num_cpus_given: Whether the user set `num_cpus` explicitly.

@@ -14,7 +14,6 @@ from functools import cached_property
 from hashlib import blake2b
 from typing import Any
 
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.released_names import keep_names
 from paxos_ray.wire.errors import InvalidArgument, SecretNeeded, WrongSecret
 
@@ -45,7 +44,6 @@ _MISMATCH = (
 )
 
 
-@renew_property_locks
 class Credentials:
     """Identifies the island that a handle belongs to and authorizes calls to it.
 

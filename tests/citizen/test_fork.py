@@ -42,7 +42,7 @@ def test_a_copy_whose_result_is_not_wanted_is_stopped() -> None:
 
 
 def test_a_process_with_threads_is_copied_without_a_warning() -> None:
-    """Python warns about that since 3.12. `citizen.fork` explains why it is safe."""
+    """Python warns about that. `citizen.fork` explains why it is safe."""
     end = threading.Event()
     thread = threading.Thread(target=end.wait)
     thread.start()

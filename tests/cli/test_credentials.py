@@ -53,5 +53,5 @@ def test_a_ray_address_with_a_password_is_rejected_without_being_shown(
 
 def test_the_token_in_a_ray_address_is_not_repeated() -> None:
     address = "cloud://cluster?token=hunter2"
-    error = ray_cluster._no_cluster(address, ValueError(f"cannot use {address}"), False)
+    error = ray_cluster._no_cluster(address, ValueError(f"cannot use {address}"))
     assert "token=***" in str(error) and "hunter2" not in str(error)

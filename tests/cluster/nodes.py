@@ -73,7 +73,6 @@ class Cluster:
     def __init__(self, network: Network) -> None:
         self.network = network
         self.directory = Path("/tmp") / network.identity
-        self.python = sys.executable
         self.clients: list[Client] = []
         self._started: dict[int, subprocess.Popen[bytes]] = {}
         self._storage: subprocess.Popen[bytes] | None = None
@@ -226,15 +225,14 @@ class Cluster:
         self.await_nodes([machine for machine in self.machines if self._runs(machine)])
 
     @contextmanager
-    def replaced(self, nodes: int, python: str) -> Iterator[None]:
-        """Replace the cluster with a fresh Ray that runs on the given `python`.
+    def replaced(self, nodes: int) -> Iterator[None]:
+        """Replace the cluster with a fresh Ray.
 
         The new cluster shares no state with the current one. After the context exits, all machines
         are dead until `restore`.
         """
         for machine in self.machines:
             self.kill(machine)
-        self.python = python
         self._is_replaced = True
         try:
             for machine in range(nodes + 1):
@@ -242,7 +240,6 @@ class Cluster:
             self.await_nodes(range(nodes + 1))
             yield
         finally:
-            self.python = sys.executable
             self._is_replaced = False
             for machine in self.machines:
                 self.kill(machine)
@@ -323,7 +320,7 @@ class Cluster:
                 client = Client(
                     machine,
                     self.address_of(machine),
-                    [*self.inside(machine), self.python],
+                    [*self.inside(machine), sys.executable],
                     self.environment,
                     self.address,
                     lambda: self._start_again(machine),
@@ -370,7 +367,7 @@ class Cluster:
         return dict(json.loads(kept.read_text())) if kept.exists() else {}
 
     def _ray(self) -> list[str]:
-        return [self.python, "-m", "ray.scripts.scripts"]
+        return [sys.executable, "-m", "ray.scripts.scripts"]
 
 
 def living_addresses() -> list[str]:

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import sys
 from contextlib import suppress
 from importlib.util import find_spec
 from typing import Any
@@ -20,10 +19,6 @@ def _orders(island: str) -> Any:
 def has_application() -> bool:
     """Return whether this process or a Ray worker can import the shop."""
     return bool(find_spec("shop") or ray.get(ray.remote(lambda: find_spec("shop")).remote()))
-
-
-def python_of_workers() -> tuple[int, int]:
-    return ray.get(ray.remote(lambda: sys.version_info[:2]).remote())
 
 
 def place(island: str, customer: str, count: int = 1) -> str:

@@ -5,7 +5,6 @@ docs/kuberay-stored.yaml and Ray's default health checks, and runs the manifest'
 """
 
 import os
-import sys
 import time
 
 import pytest
@@ -124,7 +123,7 @@ def test_the_job_resumes_the_island_on_a_new_cluster(drill: Drill) -> None:
     for machine in nodes.machines:
         nodes.kill(machine)
         nodes.move(machine)
-    with nodes.replaced(CLIENT, sys.executable):
+    with nodes.replaced(CLIENT):
         drill.launch()
         drill.call(traffic.resume, tallies)
         assert drill.settle(nodes.machines) >= MAJORITY

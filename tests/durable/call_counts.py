@@ -18,7 +18,6 @@ from paxos_ray.frames import profiling
 from tests.durable.lockstep import Lockstep
 
 PACKAGE = f"{Path(paxos_ray.__file__).parent}/"
-INLINED = {"<listcomp>", "<dictcomp>", "<setcomp>"}  # from Python 3.12 on, these are no calls
 PIPELINED_ACTORS = 100
 
 
@@ -108,11 +107,7 @@ def calls_of(lockstep: Lockstep, work: Callable[[], object]) -> list[Call]:
 
 def _name_of(code: CodeType) -> str | None:
     file = code.co_filename.removeprefix(PACKAGE)
-    if (
-        file == code.co_filename
-        or file.startswith(("testing/", "local/"))
-        or code.co_name in INLINED
-    ):
+    if file == code.co_filename or file.startswith(("testing/", "local/")):
         return None
     if (file, code.co_name) == ("frames.py", "profiling"):  # it was entered before the count began
         return None

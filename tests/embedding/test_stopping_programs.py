@@ -209,8 +209,7 @@ SERVING = """
 """
 
 
-# Python 3.11 forgets an unhandled Ctrl-C if any thread calls `eval` afterward, as imports do.
-EXIT_CODES = {None: [0], signal.SIGINT: [-signal.SIGINT, 1], signal.SIGTERM: [-signal.SIGTERM]}
+EXIT_CODES = {None: [0], signal.SIGINT: [-signal.SIGINT], signal.SIGTERM: [-signal.SIGTERM]}
 WAIT_WARNING = "WARNING:paxos_ray:island 'shop' is stopping"
 
 

@@ -124,10 +124,8 @@ def test_comparing_values_that_the_client_cannot_read_is_an_error_at_import():
         def add(self, context, value):
             """Do nothing."""
 
-    with pytest.raises((TypeError, RuntimeError)) as raised:  # Python 3.11 wraps the error
+    with pytest.raises(TypeError, match=r"jar\.add compares values"):
 
         class Handle(StandardObject):
             machine = Jar
             add = ChangeMethod(Jar.add)
-
-    assert "jar.add compares values" in str(raised.value.__cause__ or raised.value)

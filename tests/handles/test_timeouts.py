@@ -63,7 +63,7 @@ def arguments_of(call: Any) -> dict[str, Any]:
         if name == "receipt":
             arguments[name] = 1, "", (), (1, 1), 0
         elif parameter.default is parameter.empty or name == "period_s":
-            kind = str(parameter.annotation)
+            kind = str(getattr(parameter.annotation, "__value__", parameter.annotation))
             arguments[name] = (
                 1
                 if "int" in kind or name.endswith(("_ms", "_s"))

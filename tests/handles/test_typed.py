@@ -16,7 +16,6 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import numpy as np
-import pydantic
 import pytest
 import ray
 from pydantic import (
@@ -135,12 +134,6 @@ def local() -> Iterator[LocalIsland]:
         yield island
 
 
-RECENT_PYDANTIC = pytest.mark.skipif(
-    tuple(map(int, pydantic.VERSION.split(".")[:2])) < (2, 11),
-    reason="an older pydantic may refuse aliases and IP addresses",
-)
-
-
 # -- which values are stored, and how --------------------------------------------------------
 
 
@@ -148,12 +141,8 @@ RECENT_PYDANTIC = pytest.mark.skipif(
     ("of", "value"),
     [
         (Order, Order(1, 2.5)),
-        pytest.param(Rich, Rich.model_validate({"more": [1]}), marks=RECENT_PYDANTIC),
-        pytest.param(
-            Aliased,
-            Aliased.model_validate({"Both": 1, "Read": 2, "written": 3}),
-            marks=RECENT_PYDANTIC,
-        ),
+        (Rich, Rich.model_validate({"more": [1]})),
+        (Aliased, Aliased.model_validate({"Both": 1, "Read": 2, "written": 3})),
         (StoredLogin, StoredLogin(password=SecretStr("sesame"))),
         (Box[Order], Box[Order](content=Order(1))),
         (Cat | Dog, Dog()),
@@ -172,7 +161,6 @@ def test_a_value_comes_back_as_it_was_put(local: LocalIsland, of: Any, value: An
     assert values.compare_and_set("a", read, value)
 
 
-@RECENT_PYDANTIC
 def test_the_island_keeps_plain_values(local: LocalIsland) -> None:
     local.map("m", of=Rich).put("rich", Rich())
     stored = local.map("m").get("rich")

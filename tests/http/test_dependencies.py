@@ -1,6 +1,5 @@
 """Dependencies with `yield`: they see how a request ends, and need not stay open while it waits."""
 
-import inspect
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -22,16 +21,7 @@ def depends(function: Any, scope: str) -> Any:
 
     if scope == "request":
         return Depends(function)
-    if "scope" not in inspect.signature(Depends).parameters:
-        pytest.skip("this FastAPI has no scopes")
     return Depends(function, scope=scope)
-
-
-def outlasts_endpoint() -> bool:
-    """Whether the default scope of this FastAPI includes the response."""
-    import fastapi
-
-    return int(fastapi.__version__.split(".")[1]) >= 118
 
 
 @pytest.fixture
@@ -79,9 +69,7 @@ def test_a_dependency_sees_each_error(
     web = serve_with(place, depends(transaction, scope), Depends(allow))
     assert web.post("/a/add?refuse=1", json=ROPE).headers["x-why"] == "no"
     assert ends.pop() == end_of("/a/add?refuse=1", ROPE, 403) == "HTTPException"
-    # An old FastAPI raises this error too late, also on the application's own routes.
-    invalid = "RequestValidationError" if outlasts_endpoint() else "commit"
-    assert end_of("/a/add", {}, 422) == invalid
+    assert end_of("/a/add", {}, 422) == "RequestValidationError"
     assert end_of("/a/count", {}, 404) == "UnknownActor"
     assert end_of("/a/runs/none/cancel", {}, 404) == "UnknownRun"
     assert end_of("/a/fail", {"how": "sold"}, 409) == "SoldOut"
@@ -112,8 +100,7 @@ def test_what_a_dependency_raises_instead_counts(serve_with: Any, scope: str) ->
     web.app.middleware_stack = web.app.build_middleware_stack()
     problem(web.post("/a/fail?to=status", json={"how": "sold"}), 410)
     problem(web.post("/a/fail?to=handled", json={"how": "sold"}), 402)
-    if outlasts_endpoint():  # such a dependency has worked with earlier releases
-        problem(web.post("/a/fail?to=nothing", json={"how": "sold"}), 409)
+    problem(web.post("/a/fail?to=nothing", json={"how": "sold"}), 409)
 
 
 def test_a_commit_that_fails_is_the_response(serve_with: Any) -> None:
@@ -187,8 +174,6 @@ def test_requests_that_wait_hold_no_connection(
 def test_a_login_that_stays_open_gets_one_warning(
     serve_with: Any, database: Any, place: str, path: str, caplog: Any
 ) -> None:
-    if not outlasts_endpoint():
-        pytest.skip("this FastAPI ends all dependencies before the response")
     web = serve_with(place, login_of(database, "request", []))
     assert ("open_session" in caplog.text) == (place == "router")
     run = start(web, "go")

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 import ray
-from packaging.version import Version
 
 pytestmark = pytest.mark.slow
 
@@ -23,7 +22,6 @@ try:
 except NoCluster as error:
     print(error)
 """
-installed = Version(ray.__version__)
 CONNECTED = "connected\n"
 
 
@@ -50,9 +48,6 @@ def test_another_version_of_ray(cluster: str) -> None:
 
 def test_no_token(cluster: str, tmp_path: Path) -> None:
     output = connect(cluster, HOME=str(tmp_path), RAY_AUTH_MODE="token")
-    if installed < Version("2.52"):  # knows no tokens
-        assert output == CONNECTED
-        return
     assert output.startswith(f"the Ray cluster at {cluster} rejected this process: ")
     assert "~/.ray/auth_token" in output
     assert "ray start" not in output
@@ -60,9 +55,6 @@ def test_no_token(cluster: str, tmp_path: Path) -> None:
 
 def test_a_wrong_token(cluster: str) -> None:
     output = connect(cluster, RAY_AUTH_MODE="token", RAY_AUTH_TOKEN="of-another-cluster")
-    if installed < Version("2.59"):  # a local cluster has no token
-        assert output == CONNECTED
-        return
     assert cluster in output
     assert "~/.ray/auth_token" in output
     assert "ray start" not in output

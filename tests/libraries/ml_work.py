@@ -106,8 +106,7 @@ def saved(value):
 
 def save_and_load():
     net = torch.load(io.BytesIO(saved(Net(Config(2)))), weights_only=False)
-    # Early versions of Python 3.11 pickle the member of an enum with `getattr`.
-    with torch.serialization.safe_globals([Config, Mode, getattr]):
+    with torch.serialization.safe_globals([Config, Mode]):
         config = torch.load(io.BytesIO(saved(Config(3))))
     return type(net) is Net, net.activation is square, net.config == Config(2), config == Config(3)
 

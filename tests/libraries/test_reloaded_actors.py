@@ -389,15 +389,6 @@ class Keeper:
         (lambda: {"a": (a := np.zeros(4)), "b": {"w": a[:2]}}, "`self.a` and `self.b['w']` share"),
         (lambda: {"a": (a := torch.zeros(4)), "b": a.numpy()}, "`self.a` and `self.b` share"),
         (lambda: {"a": (a := torch.zeros(4)), "b": a.view(torch.int32)}, "and `self.b` share"),
-        pytest.param(
-            lambda: itertools.cycle("ab"),
-            "itertools.cycle",
-            marks=pytest.mark.xfail(
-                sys.version_info >= (3, 14),
-                reason="it cannot be stored",
-                raises=paxos_ray.CannotSnapshot,
-            ),
-        ),
     ],
 )
 def test_what_cannot_be_stored_gets_a_warning(island, make, warning, caplog):

@@ -1,6 +1,7 @@
 """Which writer continues an archive, and which of its files and large values are deleted."""
 
 import os
+from compression import zstd
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -8,7 +9,6 @@ from unittest import mock
 from zipfile import ZipFile
 
 import pytest
-import zstandard
 
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
@@ -183,9 +183,7 @@ def test_other_content_under_a_valid_description_is_rejected(url):
         members = {name: original.read(name) for name in original.namelist()}
     for content in (b"a", b"b", b"c", b"d"):
         with ZipFile(file.url, "w") as forged:
-            for name, member in (
-                members | {"state.00000000.zst": zstandard.compress(content)}
-            ).items():
+            for name, member in (members | {"state.00000000.zst": zstd.compress(content)}).items():
                 forged.writestr(name, member)
         with pytest.raises(StorageError, match="damaged"):
             restored(url)

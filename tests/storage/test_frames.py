@@ -3,14 +3,16 @@
 from datetime import UTC, datetime, timedelta
 from io import BytesIO
 from random import Random
+from zipfile import ZipFile
 
 import pytest
+import zstandard
 
 from paxos_ray import StorageError
 from paxos_ray.storage.archives.values import ArchivedValues
 from paxos_ray.storage.backups.container import Container, ContainerWriter
 from paxos_ray.storage.backups.encryption import Encryption, PrivateKeys, new_naming_key
-from paxos_ray.storage.backups.frames import FRAME_BYTES, Framing
+from paxos_ray.storage.backups.frames import FRAME_BYTES, Framing, decompress
 from paxos_ray.storage.backups.value_files import KIND
 from paxos_ray.wire.large_values import Content, digest_of
 from tests.support.backup_files import new_key
@@ -58,6 +60,32 @@ def test_a_changed_byte_is_detected_or_harmless(encryption):
         except StorageError:
             detected += 1
     assert detected > len(original) / 2
+
+
+@pytest.mark.parametrize("size", [1, FRAME_BYTES, FRAME_BYTES + 1])
+def test_frames_are_exchanged_with_the_library_of_earlier_releases(size):
+    content = Random(size).randbytes(size)
+    with ZipFile(BytesIO(written([content], None))) as file:
+        frames = [file.read(name) for name in file.namelist() if name.endswith(".zst")]
+    assert sum(map(zstandard.frame_content_size, frames)) == size
+    parts = [zstandard.decompress(frame) for frame in frames]
+    assert b"".join(decompress(zstandard.compress(part)) for part in parts) == content
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        b"",
+        zstandard.compress(b""),
+        zstandard.compress(bytes(FRAME_BYTES + 1)),
+        zstandard.ZstdCompressor(write_content_size=False).compress(b"content"),
+        zstandard.ZstdCompressor(write_checksum=True).compress(b"content")[:-1],
+    ],
+    ids=["missing", "empty", "too large", "of unknown size", "truncated"],
+)
+def test_an_invalid_frame_is_rejected(frame):
+    with pytest.raises(ValueError, match="frame"):
+        decompress(frame)
 
 
 def test_the_values_and_naming_key_of_an_old_key_expire(tmp_path):

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import zipfile
-from inspect import signature
 from pathlib import Path
 
 import pytest
@@ -29,9 +28,8 @@ def uploaded(project: Path) -> set[str]:
     """Return the files in the package that Ray makes of a `working_dir`."""
     from ray._private.runtime_env.packaging import create_package
 
-    is_optional = "include_gitignore" in signature(create_package).parameters
     package = project.parent / "package.zip"
-    create_package(str(project), package, **({"include_gitignore": True} if is_optional else {}))
+    create_package(str(project), package, include_gitignore=True)
     with zipfile.ZipFile(package) as archive:
         return {name for name in archive.namelist() if not name.endswith("/")}
 

@@ -28,7 +28,6 @@ PRELOADED = [
     "paxos_ray.embedding.restoring",
     "pyrage",
     "s3fs",
-    "zstandard",
 ]
 
 

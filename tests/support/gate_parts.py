@@ -118,6 +118,10 @@ PARTS = {
         "cluster/test_node_loss.py::test_the_only_host_is_replaced_through_its_starter",
         "released/test_pipelines.py::test_runs_continue_through_a_live_upgrade",
     ],
+    # What earlier releases stored, except for the upgrades in `live`, `clusters` and `thorough`.
+    "released": ["released"],
+    # These need the interpreter in PAXOS_RAY_NEXT_PYTHON.
+    "next": ["next_python"],
     "libraries": [
         "embedding/test_reloaders.py::test_each_child_of_a_reloader_gets_the_island[django]",
         "embedding/test_reloaders.py::test_each_child_of_a_reloader_gets_the_island[watchfiles]",
@@ -179,7 +183,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     chosen, others = [], []
     for item in items:
         part = part_of(f"{_name_of(item.path)}::{item.name}")
-        if item.get_closest_marker("extended"):
+        if item.get_closest_marker("extended") and part != "next":
             part = "extended"
         (chosen if part == config.getoption("part") else others).append(item)
     config.hook.pytest_deselected(items=others)

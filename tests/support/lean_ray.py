@@ -1,7 +1,6 @@
 """The Ray instance that tests start. Importing this module sets Ray's variables for all tests."""
 
 import contextlib
-import gc
 import os
 import warnings
 from collections.abc import Iterator
@@ -43,8 +42,4 @@ def lean_ray() -> Iterator[str]:
             logging_level="ERROR",
         )
     yield str(context.address_info["gcs_address"])
-    with warnings.catch_warnings():
-        # Before 2.61 Ray does not wait for the processes that it stops here.
-        warnings.simplefilter("ignore", ResourceWarning)
-        ray.shutdown()
-        gc.collect()
+    ray.shutdown()

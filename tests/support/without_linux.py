@@ -25,8 +25,7 @@ def hide_linux(
     replace(system, "LINUX", False)
     replace(system, "PROC", Path("/there/is/no/proc"))
     replace(system, "CGROUPS", Path("/there/are/no/cgroups"))
-    if hasattr(os, "process_cpu_count"):  # on Linux, it calls `sched_getaffinity`
-        replace(os, "process_cpu_count", os.cpu_count)
+    replace(os, "process_cpu_count", os.cpu_count)  # on Linux, it calls `sched_getaffinity`
     for module, names in HIDDEN.items():
         for name in names:
             if hasattr(module, name):

@@ -15,10 +15,10 @@ import paxos_ray
 from paxos_ray.durable.code import code_reader, ray_handles
 from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.transport import environments, ray_internals
-from paxos_ray.wire.ray_versions import NEWEST_TESTED, OLDEST_TESTED
+from paxos_ray.wire.ray_versions import TESTED_RAY
 from tests.shown import ROOT
 
-TESTED = f"tested with Ray {OLDEST_TESTED} to {NEWEST_TESTED}"
+TESTED = f"tested with Ray {TESTED_RAY}"
 PUBLIC = re.compile(
     r"ray(\.(actor|exceptions|runtime_env|util\.(metrics|placement_group|queue|scheduling_strategies))"
     r"\.[A-Z]\w+|\.util\.placement_group_table)?"
@@ -118,7 +118,6 @@ def test_an_address_in_another_format_is_left_out(monkeypatch):
 
 def test_constants_and_private_arguments_have_fallbacks(internals):
     assert internals["SETUP_HOOK_VARIABLE"] == ray_internals.SETUP_HOOK_VARIABLE
-    assert internals["HAS_FALLBACKS"] is False
     internals["NodeAffinitySchedulingStrategy"] = lambda node, soft: None
     assert internals["spilling_affinity"](ray.NodeID.from_random().hex()).soft
 
@@ -149,5 +148,4 @@ def test_no_module_imports_a_private_name_at_its_top():
 
 def test_the_errors_name_the_versions_of_the_manual():
     page = (ROOT / "docs" / "versions.md").read_text()
-    oldest, *_, newest = re.findall(r"^\| (2\.\d+)\.\d+ \|", page, re.MULTILINE)
-    assert (oldest, newest) == (OLDEST_TESTED, NEWEST_TESTED)
+    assert f"tested with Ray {TESTED_RAY}" in page

@@ -12,8 +12,6 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -125,28 +123,6 @@ def test_the_description_of_a_node() -> None:
     assert node.id == ray.get_runtime_context().get_node_id()
     assert node.cpus == 4
     assert node.address
-
-
-@ray.remote(num_cpus=0)
-class Newcomer:
-    def count_nodes(self, threads: int) -> list[int]:
-        module: Any = import_module("ray._private.state")
-
-        class Slow(module.GlobalStateAccessor):
-            def connect(self) -> Any:
-                time.sleep(0.1)  # as if the thread had lost its processor
-                return super().connect()
-
-        module.GlobalStateAccessor = Slow
-        with ThreadPoolExecutor(threads) as pool:
-            return list(pool.map(lambda _: len(living_nodes()), range(threads)))
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("cluster")
-def test_a_new_process_can_list_the_nodes_in_many_threads_concurrently() -> None:
-    """The gate also runs this on the oldest Ray, which would abort the process."""
-    assert ray.get(Newcomer.remote().count_nodes.remote(4), timeout=LIMIT_S) == [1] * 4
 
 
 @pytest.mark.slow

@@ -148,7 +148,7 @@ def http(
     """
     if not (find_spec("fastapi") and find_spec("uvicorn")):
         raise CommandError(
-            "this command needs: pip install 'fastapi>=0.115,<1' 'uvicorn>=0.30,<1'", Exit.REFUSED
+            "this command needs: pip install 'fastapi>=0.172,<1' 'uvicorn>=0.59,<1'", Exit.REFUSED
         )
     if set(group) & set("{}/%"):
         raise CommandError(f"the name {group!r} cannot be part of a path", Exit.USAGE)

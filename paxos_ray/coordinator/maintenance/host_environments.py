@@ -13,7 +13,6 @@ from ray.exceptions import ActorDiedError, RayActorError, RayError, RuntimeEnvSe
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.durable.data.deployment_fields import environment_of
 from paxos_ray.durable.status import describe_lost_environment
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.hosting.host_actor import HostActor
 from paxos_ray.machines.pickling.by_value import unpack
 from paxos_ray.transport.environments import cause_of, own_environment
@@ -40,7 +39,6 @@ class CannotStart(Exception):
     """A host cannot be created, and retrying would not help."""
 
 
-@renew_property_locks
 class HostEnvironments:
     """Manages the host environment for each of an island's groups."""
 

@@ -14,7 +14,6 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.placement import Needs, Suitable
 from paxos_ray.retry import Backoff
 from paxos_ray.transport.ray_internals import (
-    HAS_FALLBACKS,
     HEAD_RESOURCE,
     accelerator_names,
     draining_nodes,
@@ -171,7 +170,7 @@ def relay_options(settings: Settings, node: str | None, is_coordinator: bool) ->
         avoiding(unfit, nodes),
     ]
     *better, last = ({**each, **options["label_selector"]} for each in preferences)
-    if not (is_coordinator and HAS_FALLBACKS):
+    if not is_coordinator:
         return {**options, "label_selector": last}
     fallbacks = [{"label_selector": selector} for selector in (*better[1:], last)]
     return {**options, "label_selector": better[0], "fallback_strategy": fallbacks}

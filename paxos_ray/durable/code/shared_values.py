@@ -206,6 +206,6 @@ def _class_attributes(cls: type, survey: Survey) -> list[str]:
 
 
 def _marked(cls: type) -> list[str]:
-    with suppress(Exception):  # from Python 3.14 on, this evaluates the annotations
+    with suppress(Exception):  # this evaluates the annotations
         return [name for name, hint in annotations_of(cls).items() if _MARK.search(str(hint))]
     return []

@@ -37,7 +37,7 @@ from paxos_ray.durable.source.startup.sitecustomize import (
     PackageFinder,
     distributions_in,
 )
-from paxos_ray.fork_safety import module_lock, renew_property_locks
+from paxos_ray.fork_safety import module_lock
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.applications import (
     VERSION_DIGITS,
@@ -60,7 +60,6 @@ _DATA_FINDERS: Final = (
 """The functions that look up a package in `sys.modules`, as (module, name, parameter)."""
 
 
-@renew_property_locks
 class UnpackedVersion(Application):
     """The version described by `record`, with its files unpacked in `folder`."""
 

@@ -15,7 +15,6 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.machines.actors.schema.source_rows import Piece, children_of
 from paxos_ray.wire.errors import UpgradeNeeded
 
@@ -38,7 +37,6 @@ class Tree(NamedTuple):
     pieces: dict[str, Piece]
 
 
-@renew_property_locks
 @dataclass(frozen=True)
 class SourceFiles:
     """File `contents` by name. Names are relative to a single `sys.path` entry."""

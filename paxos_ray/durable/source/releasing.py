@@ -19,7 +19,6 @@ from paxos_ray.durable.source.program_files import record_files
 from paxos_ray.durable.source.selection import select_files
 from paxos_ray.durable.source.sharing import sharing_of
 from paxos_ray.durable.source.transfer import list_files
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.classes.decorators import is_pinned
@@ -29,7 +28,6 @@ log = logging.getLogger("paxos_ray")
 _DJANGO_FOLDERS: Final = {"templates", "jinja2", "locale"}  # in any app
 
 
-@renew_property_locks
 class SourceRelease:
     """The next source deployment of the group `name`. `current` is None for a new group."""
 

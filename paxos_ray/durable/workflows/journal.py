@@ -9,10 +9,7 @@ from paxos_ray.machines.actors.schema.step_rows import name_in as name_in
 
 
 class Version:
-    """The journal version that introduced each rule.
-
-    This is not an enum because enum member lookup is slow in Python 3.11.
-    """
+    """The journal version that introduced each rule."""
 
     FIRST: Final = 1
 

@@ -11,7 +11,7 @@ _FIELD_TABLES: Final = (
     "__dataclass_fields__",
     "__pydantic_fields__",
     "__pydantic_computed_fields__",  # a cached one is stored with the instance
-    "model_fields",  # before pydantic 2.10
+    "model_fields",  # in classes that were stored with pydantic 2.9 or earlier
 )
 
 

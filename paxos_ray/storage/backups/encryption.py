@@ -11,7 +11,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.storage.backups.key_text import (
     PRIVATE_PREFIX,
     decode_key_file,
@@ -42,7 +41,7 @@ def load_pyrage() -> Any:
     try:
         return import_module("pyrage")
     except ImportError:
-        advice = "the pyrage package is not installed: pip install 'pyrage>=1.2.3,<2'"
+        advice = "the pyrage package is not installed: pip install 'pyrage>=1.4,<2'"
         raise KeyNeeded("encryption", advice) from None
 
 
@@ -107,7 +106,6 @@ class Encryption:
         return blake2b(text.encode(), key=self.naming_key.encode(), digest_size=20).hexdigest()
 
 
-@renew_property_locks
 class PrivateKeys:
     """The private keys passed as `decrypt_with`.
 

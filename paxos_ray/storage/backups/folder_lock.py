@@ -51,8 +51,7 @@ class FolderLock:
         while not self._try_acquire():
             report("waiting for another backup to this file")
             time.sleep(random.SystemRandom().uniform(0, _POLL_INTERVAL_S))
-        with suppress(RuntimeError):  # Python 3.12 cannot start threads during shutdown
-            self._heartbeats.start()
+        self._heartbeats.start()
 
     def is_held(self) -> bool:
         """Return whether the lock was acquired and has not expired."""

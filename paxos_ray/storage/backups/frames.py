@@ -5,6 +5,7 @@ self-contained, so memory use is bounded and the `age` and `zstd` commands can r
 """
 
 from collections.abc import Callable
+from compression import zstd
 from typing import NamedTuple
 from zipfile import ZIP_STORED, ZipFile
 
@@ -17,7 +18,10 @@ FRAMED_FORMAT = 3
 FRAME_BYTES = 1 << 20
 """The maximum size of a frame before compression."""
 
-_ZSTD_LEVEL = 1
+_ZSTD_OPTIONS: dict[int, int] = {
+    zstd.CompressionParameter.compression_level: 1,
+    zstd.CompressionParameter.checksum_flag: True,
+}
 
 
 class Framing(NamedTuple):
@@ -46,14 +50,12 @@ class FrameWriter:
     def __init__(
         self, file: ZipFile, content: str, framing: Framing, on_frame: Callable[[bytes], None]
     ) -> None:
-        from zstandard import ZstdCompressor
-
         self.count = 0
         self._file = file
         self._content = content
         self._encryption = framing.encryption
         self._on_frame = on_frame
-        self._compressor = ZstdCompressor(level=_ZSTD_LEVEL, write_checksum=True)
+        self._compressor = zstd.ZstdCompressor(options=_ZSTD_OPTIONS)
         self._buffer = bytearray()
 
     def write(self, part: bytes | memoryview) -> None:
@@ -71,7 +73,8 @@ class FrameWriter:
 
     def _store(self, content: bytearray | memoryview) -> None:
         self._buffer = bytearray()
-        frame = self._compressor.compress(content)
+        # A frame that is compressed in one call declares its size, which readers require.
+        frame = self._compressor.compress(content, zstd.ZstdCompressor.FLUSH_FRAME)
         if self._encryption is not None:
             frame = self._encryption.encrypt(frame)
         name = frame_name(self._content, self.count, self._encryption is not None)
@@ -82,11 +85,13 @@ class FrameWriter:
 
 def decompress(frame: bytes) -> bytes:
     """Decompress a frame. Raises `ValueError` if it is damaged."""
-    import zstandard
-
+    decompressor = zstd.ZstdDecompressor()
     try:
-        if not 0 < zstandard.frame_content_size(frame) <= FRAME_BYTES:
+        if not 0 < (zstd.get_frame_info(frame).decompressed_size or 0) <= FRAME_BYTES:
             raise ValueError("the frame has an invalid size")
-        return zstandard.decompress(frame)
-    except zstandard.ZstdError as error:
+        content = decompressor.decompress(frame, FRAME_BYTES + 1)
+    except zstd.ZstdError as error:
         raise ValueError(str(error)) from None
+    if not decompressor.eof:
+        raise ValueError("the frame is incomplete")
+    return content

@@ -1,7 +1,7 @@
 """Checks an SFTP server's key against `known_hosts`.
 
-fsspec reads that file only from 2027.1 on, and with paramiko's parser. That ignores wildcards and
-revoked keys, and fails on lines that OpenSSH accepts.
+fsspec reads that file with paramiko's parser, which ignores wildcards and revoked keys, and fails
+on lines that OpenSSH accepts.
 """
 
 import logging
@@ -20,13 +20,10 @@ from fsspec.implementations.sftp import SFTPFileSystem
 from fsspec.utils import infer_storage_options
 from paramiko import HostKeys, MissingHostKeyPolicy, SSHException, Transport
 
-from paxos_ray.machines.pickling.annotations import signature_of
-
 log = logging.getLogger("paxos_ray")
 
 _FILES = "~/.ssh/known_hosts", "/etc/ssh/ssh_known_hosts"
 _SSH_PORT = 22
-_HAS_OWN_CHECK = "known_hosts" in signature_of(SFTPFileSystem.__init__).parameters
 
 
 class _KnownKey(NamedTuple):
@@ -47,7 +44,7 @@ def checking_options(url: str) -> dict[str, Any]:
     port = int(options.get("port", _SSH_PORT))
     server = host if port == _SSH_PORT else f"[{host}]:{port}"
     checking: dict[str, Any] = {"transport_factory": _TransportFactory(server)}
-    if _HAS_OWN_CHECK and "host_key_policy" not in options:  # turn it off in favor of this one
+    if "host_key_policy" not in options:  # turn off fsspec's own check
         checking |= {"known_hosts": os.devnull, "host_key_policy": MissingHostKeyPolicy}
     return checking
 

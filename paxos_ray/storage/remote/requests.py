@@ -189,7 +189,7 @@ def _import_filesystem(url: str) -> None:
         from fsspec.core import get_filesystem_class
     except ImportError:
         raise StorageError(
-            url, "URLs require the fsspec package: pip install 'fsspec>=2023.1'"
+            url, "URLs require the fsspec package: pip install 'fsspec>=2027.1'"
         ) from None
     get_filesystem_class(url.partition("://")[0].rpartition("::")[2])
 
@@ -203,9 +203,7 @@ class _Worker:
     def __init__(self) -> None:
         self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._used_at: dict[Any, float] = {}  # keyed by filesystem
-        self._thread = threading.Thread(target=self._serve, name="store request", daemon=True)
-        with suppress(RuntimeError):  # Python 3.12 cannot start threads during shutdown
-            self._thread.start()
+        threading.Thread(target=self._serve, name="store request", daemon=True).start()
 
     def submit[T](self, request: Request, operation: Callable[[Request], T]) -> Future[T]:
         result: Future[T] = Future()
@@ -215,17 +213,13 @@ class _Worker:
                 try:
                     value = self._with_retry(request, operation)
                 finally:
-                    if self._thread.is_alive():
-                        _idle_workers.append(self)
+                    _idle_workers.append(self)
             except BaseException as error:  # noqa: BLE001 - the caller raises it
                 result.set_exception(error)
             else:
                 result.set_result(value)
 
-        if self._thread.is_alive():
-            self._jobs.put(job)
-        else:
-            job()
+        self._jobs.put(job)
         return result
 
     def _serve(self) -> None:

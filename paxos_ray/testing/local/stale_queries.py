@@ -116,10 +116,10 @@ def _loaded_from(variable: str, code: CodeType) -> Iterator[str]:
     """Yield the attributes that code and its inner functions load from a variable."""
     instructions = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")
     for load, use in pairwise(instructions):
-        # From Python 3.13 on, one instruction can have two variables.
+        # One instruction can have two variables.
         name = load.argval[-1] if isinstance(load.argval, tuple) and load.argval else load.argval
         is_variable = "LOAD_FAST" in load.opname or load.opname == "LOAD_DEREF"
-        if is_variable and name == variable and use.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        if is_variable and name == variable and use.opname == "LOAD_ATTR":
             yield use.argval
     for constant in code.co_consts:
         if isinstance(constant, CodeType) and variable in constant.co_freevars:

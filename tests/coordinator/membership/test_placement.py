@@ -10,7 +10,6 @@ from paxos_ray.coordinator.membership import placement
 from paxos_ray.coordinator.membership.nodes import CONFIRMED_S, MIN_NODE_AGE_S, SHUN_S, Nodes
 from paxos_ray.coordinator.membership.placement import Needs
 from paxos_ray.coordinator.membership.rate_limit import RateLimit
-from paxos_ray.transport.ray_internals import HAS_FALLBACKS
 from paxos_ray.wire.labels import NODE_ID, selects
 from paxos_ray.wire.reports import Node
 from paxos_ray.wire.settings import Settings
@@ -113,7 +112,7 @@ def test_ray_is_not_told_to_avoid_a_deputys_node(monkeypatch) -> None:
     for is_coordinator in (False, True):
         options = nodes_module.relay_options(Settings(), "1" * 56, is_coordinator)
         avoids_gpu = not selects(tuple(options["label_selector"].items()), gpu.labels)
-        assert avoids_gpu is (is_coordinator and HAS_FALLBACKS)
+        assert avoids_gpu is is_coordinator
 
 
 def test_no_citizen_moves_to_a_worse_node_in_another_zone() -> None:

@@ -9,7 +9,7 @@ from typing import Final
 
 
 class TurnKind:
-    """The purpose of a turn. Not an enum, because enum member lookups are slow in Python 3.11."""
+    """The purpose of a turn."""
 
     CALL: Final = "call"
     """Runs a method for a caller, which gets the reply through the turn's `stream`."""

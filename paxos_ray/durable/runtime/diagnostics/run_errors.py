@@ -7,7 +7,6 @@ becomes a dead message, and the run continues.
 """
 
 import asyncio
-import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -66,12 +65,6 @@ def pause_or_fail(turn: Turn, why: str) -> Outcome:
 
 def add_advice(error: BaseException, execution: Execution) -> None:
     """Add explanatory notes to a run's error if the cause would be hard to guess."""
-    if isinstance(error, asyncio.CancelledError) and sys.version_info < (3, 11, 3):
-        error.add_note(
-            "The run was not cancelled. In this Python version, asyncio.timeout raises this "
-            "error instead of TimeoutError after a task group has failed. Use Python 3.11.3 or "
-            "later, or asyncio.wait_for, and retry the run"
-        )
     if key := execution.futile_retry:
         error.add_note(
             "The retry did not run any step. The method had continued after the error in the "

@@ -64,7 +64,7 @@ class FailureLog:
     def flush(self, deadline: Deadline) -> int:
         """Wait until all failures are logged or the deadline passes. Returns how many remain."""
         thread = self._thread
-        if thread is None:  # Python 3.12 cannot start threads during shutdown
+        if thread is None:  # the system may have been out of threads
             while self._waiting and not deadline.expired:
                 with suppress(Exception):
                     with self._lock:

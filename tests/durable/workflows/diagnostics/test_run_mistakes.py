@@ -2,7 +2,6 @@
 
 import gc
 import re
-import sys
 from math import inf
 
 import pytest
@@ -160,7 +159,7 @@ def test_a_method_that_continues_without_ever_waiting_can_be_cancelled(start):
     reaches(run, "cancelled")
 
 
-def test_a_timeout_after_a_failed_task_group_works_or_says_why_not(island, start):
+def test_a_timeout_after_a_failed_task_group_works(island, start):
     run = start("""
         try:
             async with asyncio.TaskGroup() as group:
@@ -170,8 +169,7 @@ def test_a_timeout_after_a_failed_task_group_works_or_says_why_not(island, start
                 await context().receive("go")
     """)
     reaches(run, "failed")
-    is_faulty = sys.version_info < (3, 11, 3)
-    assert ("Use Python 3.11.3" if is_faulty else "TimeoutError") in run.status().error
+    assert "TimeoutError" in run.status().error
 
 
 def test_a_signal_lets_new_code_shorten_a_sleep(island, start, deploy):
