@@ -366,7 +366,7 @@ class HostIsland(IslandActors):
 
     if not TYPE_CHECKING:  # type checkers see the options of the base class
 
-        def actors(self, name: str, cls: Any = None, **options: Any) -> Actors[Any]:
+        def actors(self, name: str, cls: Any = None, **options: Any) -> "Actors[Any]":
             """See `IslandActors.actors`. Lookups are frequent here, so they make no remote call."""
             if cls is None and not options:
                 return self._actors(text("the name of actors", name))

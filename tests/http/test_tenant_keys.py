@@ -3,15 +3,16 @@
 import pickle
 import subprocess
 import sys
+import typing
 from collections.abc import Iterable
 from dataclasses import InitVar, dataclass, make_dataclass
 from types import MappingProxyType
-from typing import Annotated, Any
+from typing import Annotated, Any, TypedDict
 from uuid import UUID
 
 import pytest
+import typing_extensions
 from pydantic import AfterValidator, BaseModel, Field, SkipValidation, TypeAdapter
-from typing_extensions import TypedDict
 
 import paxos_ray
 from paxos_ray import TenantKey
@@ -169,6 +170,16 @@ def test_keys_in_a_container_of_another_kind_are_rejected(
 ) -> None:
     with pytest.raises(paxos_ray.InvalidArgument, match="cannot be inside"):
         keys.added(TypeAdapter(annotation).validate_python(sent), shape_of(annotation))
+
+
+@pytest.mark.parametrize("library", [typing, typing_extensions])
+def test_keys_are_found_through_the_types_of_both_libraries(keys: Any, library: Any) -> None:
+    recipients = library.TypeAliasType("Recipients", list[TenantKey])
+
+    class Body(library.TypedDict):
+        to: library.ReadOnly[library.NotRequired[recipients]]
+
+    assert keys.added({"to": ["a"]}, shape_of(Body)) == {"to": ["t/a"]}
 
 
 def test_plain_json_is_not_searched_for_keys(keys: Any, monkeypatch: pytest.MonkeyPatch) -> None:

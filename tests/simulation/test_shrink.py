@@ -40,7 +40,7 @@ def test_every_rate_of_a_fault_is_tried_without() -> None:
         field.name
         for kind in (SchedulePlan, NetworkConditions)
         for field in fields(kind)
-        if field.type == "float"
+        if field.type is float
     }
     calmed = {name for changed in FAULTS.values() for name in changed}
     assert rates - calmed == {"reads_at_oldest"}, "that is no fault"

@@ -29,7 +29,7 @@ _POLL_INTERVAL_S = 0.01
 _PAUSE_WINDOW_S = 5.0  # a pause that starts later than this after the kill is unrelated
 
 
-def count_words(island: Island, chunk: str) -> int:
+def count_words(island: "Island", chunk: str) -> int:  # noqa: UP037 - Ray evaluates it
     """Increment a counter for each word occurrence in `chunk` and return the total."""
     counter = cache(island.counter)
     responses = [counter(word).increment.remote(1) for word in words(chunk)]

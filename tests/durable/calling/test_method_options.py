@@ -25,7 +25,7 @@ def work():
 def test_the_signature_lists_each_option(owner):
     parameters = inspect.signature(owner.options).parameters
     assert list(parameters) == ["self", *ActorOptions.__annotations__]
-    assert str(parameters["run_id"]) == "run_id: 'str | None' = None"
+    assert str(parameters["run_id"]) == "run_id: str | None = None"
     assert parameters["timeout_s"].kind is inspect.Parameter.KEYWORD_ONLY
 
 
