@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from paxos_ray.durable.workflows.futures import Future, RunTask, TaskSet, _GatheringFuture
 from paxos_ray.durable.workflows.journal import VERSION, Version
+from paxos_ray.durable.workflows.task_threads import adopt_tasks, this_thread
 from paxos_ray.machines.classes.running_method import not_a_step, workflow_threads
 from paxos_ray.process_changes import replace
 
@@ -44,6 +45,7 @@ _MAX_OVERLOOKED: Final = 100
 
 _Loop: Any = asyncio.AbstractEventLoop
 _original_wait: Final = vars(asyncio.tasks)["_wait"]
+_swap_current_task: Final = vars(asyncio.tasks)["_swap_current_task"]
 
 
 class Timer(NamedTuple):
@@ -102,6 +104,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         # A separate counter, because open runs depend on the sequence in `_numbers`.
         self.future_numbers = count(seed + (1 << 48))
         self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._thread = this_thread.__dict__  # whose list has the tasks
         # Hold references so that the garbage collector does not finalize the generators.
         self._generators: list[tuple[Any, Context]] = []
         if vars(asyncio.tasks).get("set") is not _set_for_asyncio:  # patch only processes with runs
@@ -117,8 +120,13 @@ class RunLoop(_Loop):  # type: ignore[misc]
             self.is_spinning = bool(self._ready)
 
     def _run(self, most: int) -> None:
+        if self._thread is not this_thread.__dict__:
+            self._thread = this_thread.__dict__
+            adopt_tasks(self._tasks)
         hooks = sys.get_asyncgen_hooks()
         outer = asyncio._get_running_loop()
+        # A thread has only one current task, and a replay can run inside a program's own.
+        outer_task = outer and _swap_current_task(outer, None)
         sys.set_asyncgen_hooks(self._keep_generator, None)
         asyncio._set_running_loop(self)
         workflow_threads.add(get_ident())
@@ -135,6 +143,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
         finally:
             workflow_threads.discard(get_ident())
             asyncio._set_running_loop(outer)
+            if outer_task is not None:
+                _swap_current_task(outer, outer_task)
             sys.set_asyncgen_hooks(*hooks)
 
     def note_error(self, error: BaseException | None) -> None:
@@ -265,6 +275,8 @@ class RunLoop(_Loop):  # type: ignore[misc]
         return Future(loop=self)
 
     def create_task(self, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        if self._thread is not this_thread.__dict__:
+            self._thread = {}  # the tasks are now in the lists of two threads
         task = RunTask(next(self._numbers), coroutine, loop=self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._on_done)

@@ -25,6 +25,7 @@ from paxos_ray.durable.runtime.event_loops.loops import Loops, discard, has_task
 from paxos_ray.durable.runtime.event_loops.process_loop import SharedTurn
 from paxos_ray.durable.runtime.state.storing import Instance
 from paxos_ray.durable.states.actor_class import ActorClass
+from paxos_ray.durable.workflows.task_threads import adopt_tasks
 
 MAX_KEPT_LOOPS: Final = 1_000
 """The maximum number of actors that keep an event loop between turns.
@@ -64,6 +65,8 @@ class ActorLoops:
             finally:
                 if shared.has_left_tasks:
                     self._notices.warn(f"{turn.method} {_TASK_WARNING}")
+        if instance.loop is not None:  # its last turn may have run in another thread
+            adopt_tasks(asyncio.all_tasks(instance.loop))
         loop = instance.loop or self._pool.take()
         instance.loop = loop
         finalizer = self._kept.pop(loop, None)
