@@ -9,14 +9,15 @@ from collections import deque
 from collections.abc import Mapping
 from enum import Enum
 from functools import lru_cache
-from typing import Any, get_args, get_origin
+from typing import Any
 
 from pydantic import BaseModel, Secret, SecretBytes, SecretStr, TypeAdapter, ValidationError
 from pydantic_core import to_jsonable_python
 
 from paxos_ray.handles.typed import UnreadableValue
-from paxos_ray.machines.errors import InvalidArguments, format_error
+from paxos_ray.machines.errors import InvalidArguments, InvalidClass, format_error
 from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.pickling.stripped_classes import repair_classes_in
 from paxos_ray.machines.values.checks import native
 from paxos_ray.machines.values.digest import same
 from paxos_ray.machines.values.scalar_types import ATOMS, EXTENDED, normalized
@@ -48,6 +49,8 @@ class ValueType:
             raise InvalidArgument(f"of must be a type, not the text {of!r}")
         try:
             self._adapter = _adapter_of_class(of) if isinstance(of, type) else _adapter(of)
+        except InvalidClass as error:
+            raise InvalidArgument(str(error)) from None
         except NameError as error:
             raise InvalidArgument(
                 f"the annotations of {self.name} name {error.name!r}, which is not defined here. "
@@ -98,7 +101,7 @@ class ValueType:
 
 
 def _adapter(of: Any) -> TypeAdapter[Any]:
-    _repair_dataclasses(of, set())
+    repair_classes_in(of)
     adapter = TypeAdapter(of)
     if not getattr(adapter, "pydantic_complete", True):  # pydantic 2.10+ defers the error
         adapter.rebuild(_types_namespace={})
@@ -107,27 +110,6 @@ def _adapter(of: Any) -> TypeAdapter[Any]:
 
 # Other types are not cached: `int | str` equals `str | int`, but may validate differently.
 _adapter_of_class = lru_cache(maxsize=128)(_adapter)
-
-
-def _repair_dataclasses(annotation: Any, seen: set[int]) -> None:
-    """Restore the real `dataclasses.MISSING` in dataclasses that were pickled by value.
-
-    Ray pickles a script's classes by value. The fields of such a dataclass arrive with a copy of
-    the sentinel, which pydantic mistakes for a default.
-    """
-    if id(annotation) in seen:
-        return
-    seen.add(id(annotation))
-    parts = [get_origin(annotation), *get_args(annotation)]
-    if isinstance(annotation, type):
-        for field in getattr(annotation, "__dataclass_fields__", {}).values():
-            for name in ("default", "default_factory", "kw_only"):
-                if type(getattr(field, name)) is type(dataclasses.MISSING):
-                    setattr(field, name, dataclasses.MISSING)
-            parts.append(field.type)
-        parts += getattr(annotation, "__annotations__", {}).values()
-    for part in parts:
-        _repair_dataclasses(part, seen)
 
 
 def _problems(error: Exception) -> str:

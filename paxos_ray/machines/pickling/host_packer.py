@@ -6,8 +6,7 @@ only the standard library to do so, which lets hosts on earlier releases read th
 """
 
 import sys
-from collections.abc import Callable, Iterator
-from enum import EnumType
+from collections.abc import Callable
 from functools import cache
 from io import BytesIO
 from operator import getitem
@@ -15,32 +14,7 @@ from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from paxos_ray.machines.pickling.converted import reduce_converted
-
-
-class _Reduced:
-    """A stand-in that is pickled as this reduction."""
-
-    def __init__(self, *reduction: Any) -> None:
-        self._reduction = reduction
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._reduction
-
-
-def _rest_of_members(enum: Any, attributes: dict[str, Any]) -> Iterator[_Reduced]:
-    """Yield calls that restore the enum aliases and member attributes that cloudpickle omits.
-
-    The aliases are removed from `attributes`, because an enum does not allow assigning to them.
-    """
-    for name, member in enum.__members__.items():
-        loaded = _Reduced(enum, (member.value,))
-        yield _Reduced(dict.setdefault, (_Reduced(getattr, (enum, "_member_map_")), name, loaded))
-        if name in attributes:
-            yield _Reduced(type.__setattr__, (enum, name, attributes.pop(name)))
-        yield _Reduced(setattr, (loaded, "_name_", member.name))
-        for attribute, value in vars(member).copy().items():
-            if not (attribute.startswith("_") and attribute.endswith("_")):
-                yield _Reduced(dict.setdefault, (_Reduced(vars, (loaded,)), attribute, value))
+from paxos_ray.machines.pickling.reductions import Reduced
 
 
 @cache
@@ -48,10 +22,12 @@ def host_packer_of(class_packer: Any) -> Any:
     """Create the host pickler as a subclass of the class pickler."""
 
     class HostPacker(class_packer):  # type: ignore[misc]
+        sends_all_of_enums = True  # rather than omit an attribute that cannot be pickled
+
         def __init__(self, buffer: BytesIO, reduce: Callable[[Any], Any]) -> None:
             super().__init__(buffer, protocol=5)
             self._reduce = reduce
-            self._empty_modules: dict[ModuleType, _Reduced] = {}
+            self._empty_modules: dict[ModuleType, Reduced] = {}
 
         def reducer_override(self, value: Any) -> Any:
             """See `pickle.Pickler`."""
@@ -71,21 +47,17 @@ def host_packer_of(class_packer: Any) -> Any:
                 (attributes, _), *_ = rest
                 for name in [n for n in attributes if type(attributes[n]) is MemberDescriptorType]:
                     del attributes[name]  # cloudpickle overlooks slots with private names
-            if isinstance(value, EnumType) and make.__name__ == "_make_skeleton_enum":
-                # Cloudpickle ignores the second part of a class's state.
-                (attributes, _), *others = rest
-                rest = [(attributes, list(_rest_of_members(value, attributes))), *others]
             if type(value) is FunctionType:
                 code, scope, *others = arguments
                 module = sys.modules.get(scope.get("__name__"))
                 if module is not None and vars(module) is value.__globals__:
-                    arguments = code, _Reduced(vars, (self._empty(module),)), *others
+                    arguments = code, Reduced(vars, (self._empty(module),)), *others
             return make, arguments, *rest
 
-        def _empty(self, module: ModuleType) -> _Reduced:
+        def _empty(self, module: ModuleType) -> Reduced:
             """Return a stand-in for the empty module. Each function adds the members it uses."""
             names = [n for n in ("__package__", "__path__", "__file__") if n in vars(module)]
-            empty = _Reduced(ModuleType, (module.__name__,), {n: vars(module)[n] for n in names})
+            empty = Reduced(ModuleType, (module.__name__,), {n: vars(module)[n] for n in names})
             return self._empty_modules.setdefault(module, empty)
 
     return HostPacker
