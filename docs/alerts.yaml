@@ -153,7 +153,7 @@ groups:
       - alert: AlarmActive
         # Covers the kinds of alarms that the rules above do not. operations.md lists them all.
         expr: >-
-          ray_paxos_ray_alarms{kind=~"children_blocked|step_without_node|step_blocked|step_dying|class_problem|host_start_failed|environment_lost|link_broken|government_unstable|replica_slow|install_failed|file_unusable|foreign_files|scrub_overdue|buffer_filling|spot_majority|island_held|mixed_releases|release_too_old"} > 0
+          ray_paxos_ray_alarms{kind=~"children_blocked|step_without_node|step_blocked|step_dying|class_problem|host_start_failed|environment_lost|link_broken|government_unstable|replica_slow|install_failed|file_unusable|foreign_files|scrub_overdue|buffer_filling|spot_majority|island_held|mixed_releases|python_needed|release_too_old"} > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -9,6 +9,8 @@ the authoritative copy. A stored citizen also writes the level to its file, as p
 and uses that copy if the cluster has none. An outdated copy has no effect on a citizen whose state
 has a higher level. A newcomer has no state yet, so `renew` clears the cluster's copy if outdated.
 `island.level_keeping` decides when a level is kept.
+
+A citizen also offers no higher level while stored code needs another Python. See `python_needs`.
 """
 
 from dataclasses import replace
@@ -26,6 +28,11 @@ def kept_level(state: CitizenState) -> int:
 
 def offered_level(state: CitizenState) -> int:
     """Return the level that the island may be raised to. Call with the lock held."""
+    replica = state.applied_log.replica
+    needs = state.python_needs
+    needs.look(replica)
+    if needs.found or needs.is_searching:
+        return max(replica.level, OLDEST_SERVED)
     return min(kept_level(state) or LEVEL, LEVEL)
 
 

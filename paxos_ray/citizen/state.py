@@ -8,6 +8,7 @@ from pathlib import Path
 from paxos_ray.citizen.background import Background
 from paxos_ray.citizen.clock import TimeoutClock
 from paxos_ray.citizen.maintenance import Maintenance, new_replica
+from paxos_ray.citizen.python_needs import PythonNeeds
 from paxos_ray.citizen.recorder import RecordingLock
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.citizen.surroundings import Surroundings
@@ -28,7 +29,7 @@ _ACCLIMATION_MS = 365 * 86_400_000  # copies can take any time; `Joining` detect
 class CitizenState:
     """A citizen's Legislator, the replica that follows its log, and its metadata.
 
-    `lock` guards `legislator`, `applied_log`, `maintenance` and `target`.
+    `lock` guards `legislator`, `applied_log`, `maintenance`, `python_needs` and `target`.
     """
 
     def __init__(
@@ -76,6 +77,7 @@ class CitizenState:
         self.applied_log = AppliedLog(replica, tail, event_feed, self.lock.flush, self.end)
         """Holds the replica. Installing a snapshot replaces it, so components must not cache it."""
         self.maintenance.adopt(self.applied_log.replica)
+        self.python_needs = PythonNeeds(settings.island)
         self.absence_bytes = absence_bytes(limits)
         """How much of the log a stored citizen keeps in memory for an absent voter."""
         self.legislator = self.lock.create_legislator(

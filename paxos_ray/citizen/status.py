@@ -160,6 +160,7 @@ class StatusReporter:
             level=applied_log.replica.level,
             offered_level=offered_level(self._state),
             keeps_level=bool(kept_level(self._state)),
+            python_needs=self._state.python_needs.found,  # `offered_level` has just updated them
             stores={
                 REGISTRY: applied_log.replica.query(REGISTRY, "messages.backlog"),
                 **applied_log.replica.query(REGISTRY, "actors"),

@@ -23,6 +23,7 @@ from paxos_ray.durable.status import (
     stalls_of,
     status_of,
 )
+from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.events import (
     LOST_COORDINATOR,
@@ -182,6 +183,7 @@ def alarms_in(island: str, report: IslandReport) -> list[Alarm]:
         *_scrub_alarms(citizens),
         *_hold_alarms(island, report),
         *_release_alarms(island, report),
+        *_python_alarms(report),
         *_program_alarms(report),
         *_spot_alarms(report),
         *_group_stall_alarms(report),
@@ -423,6 +425,16 @@ def _release_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:
             f"same release on every node, and run `paxos-ray renew {shlex.quote(island)}`"
         )
         yield Alarm("mixed_releases", "the different releases", line)
+
+
+def _python_alarms(report: IslandReport) -> Iterator[Alarm]:
+    """Yield an alarm for each piece of stored code that needs another Python version."""
+    latest = max(report.citizen_reports, key=lambda each: each.applied, default=None)
+    if latest is not None:
+        is_kept = latest.level is not None and latest.level < LEVEL
+        kept = f". Until then, the island keeps feature level {latest.level}" if is_kept else ""
+        for need in latest.python_needs:
+            yield Alarm("python_needed", need.partition(":")[0], need + kept)
 
 
 def _quota_alarms(island: str, report: IslandReport) -> Iterator[Alarm]:

@@ -21,8 +21,10 @@ from paxos_ray.embedding.call_meter import CallMeter
 from paxos_ray.embedding.citizen_thread import CitizenThread
 from paxos_ray.embedding.opening import NODE
 from paxos_ray.local.server import settle
+from paxos_ray.machines import encode_raise
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in
 from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.wire import messages
 from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.events import IslandEvent, Rows, event_now, from_rows, start_alarm_name, to_rows
 from paxos_ray.wire.reports import IslandReport, Node, Progress
@@ -278,7 +280,11 @@ class Reporter:
             return
         self._surveyed_token = token
         report = self.survey(False, _PING_TIMEOUT_S)
-        is_stuck = report.citizen_reports[0].stuck_s is not None  # the lock would never be free
+        (citizen,) = report.citizen_reports
+        if (level := citizen.offered_level or 0) > (citizen.level or 0) and not report.is_visited:
+            # The last code that needed another Python version is gone.
+            self._thread.submit(messages.WRITE, encode_raise(level, (citizen.id,)), lambda *_: None)
+        is_stuck = citizen.stuck_s is not None  # the lock would never be free
         lacking = None
         if not is_stuck:
             self._delete_leftovers()

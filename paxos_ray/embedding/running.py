@@ -10,7 +10,6 @@ from itertools import count
 from pathlib import Path
 
 from paxos_ray.citizen.citizen import Citizen
-from paxos_ray.citizen.kept_level import offered_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.streams.subscriptions import Subscriptions
@@ -24,7 +23,7 @@ from paxos_ray.embedding.ownership import Ownership, attach_call
 from paxos_ray.embedding.ray_use import LinkWithRay
 from paxos_ray.embedding.server import EmbeddedServer
 from paxos_ray.embedding.shutdown import Shutdown
-from paxos_ray.embedding.succession import end_owner, joined_hosts, raise_level
+from paxos_ray.embedding.succession import end_owner, joined_hosts
 from paxos_ray.local.agent_overrides import OverrideWarning
 from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.retry import Deadline
@@ -212,9 +211,7 @@ class RunningIsland:
 
     def _take_over(self) -> None:
         server = self.server
-        with server.citizen.state.lock:
-            level = offered_level(server.citizen.state)
-        raise_level(server, level)
+        server.raise_offered_level()
         end_owner(server, self.ownership.predecessor.is_ending, Deadline(None))
         self._has_taken_over = True
         self.note_ending(False)

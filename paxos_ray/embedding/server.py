@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any, override
 
 from paxos_ray.citizen.citizen import Citizen
+from paxos_ray.citizen.kept_level import offered_level
 from paxos_ray.citizen.requests import citizen_handlers
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.interfaces import RemoteCall
@@ -20,6 +21,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.wire import calls, messages
 from paxos_ray.wire.calls import Receiver
 from paxos_ray.wire.codec import reply_version, seal, unseal
+from paxos_ray.wire.errors import python_needed_error
 from paxos_ray.wire.large_values import Content
 from paxos_ray.wire.messages import ClientAnswer, SessionOpened
 from paxos_ray.wire.requests import (
@@ -114,11 +116,31 @@ class EmbeddedServer(IslandServer):
     def _raise_level(self) -> int:
         """Serve a `RaiseLevel` request as a coordinator would."""
         self.handlers.answer(KeepLevel(level=0))
-        raised: Future[Any] = Future()
-        entry = encode_raise(LEVEL, (self.citizen_id,))
-        self.thread.submit(messages.WRITE, entry, partial(settle, raised))
-        raised.result()
-        return LEVEL
+        if (level := self.raise_offered_level()) < LEVEL:
+            raise python_needed_error(self.settings.island, level)
+        return level
+
+    def raise_level_to(self, level: int) -> None:
+        """Raise the island's feature level, unless it is already that high."""
+        if self.citizen.state.applied_log.replica.level < level:
+            raised: Future[Any] = Future()
+            entry = encode_raise(level, (self.citizen_id,))
+            self.thread.submit(messages.WRITE, entry, partial(settle, raised))
+            raised.result()
+
+    def raise_offered_level(self) -> int:
+        """Raise the feature level to the one that the citizen offers, and return the level."""
+        state = self.citizen.state
+        if state.applied_log.replica.level < LEVEL:
+            self.call(*calls.read(seal([]))).future().result()  # the offer depends on the whole log
+        while state.applied_log.replica.level < LEVEL:
+            with state.lock:
+                level = offered_level(state)
+                is_final = bool(state.python_needs.found) or not state.python_needs.is_searching
+            self.raise_level_to(level)
+            if is_final:
+                break
+        return state.applied_log.replica.level
 
     # -- further methods of the coordinator, and of the citizen -------------------------------
 

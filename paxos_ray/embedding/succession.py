@@ -20,7 +20,6 @@ from paxos_ray.machines import (
     encode_batch,
     encode_close,
     encode_open,
-    encode_raise,
 )
 from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of
 from paxos_ray.machines.actors.schema.answers import HostSummary, Summary, hosts_in
@@ -59,12 +58,6 @@ def end_owner(server: EmbeddedServer, is_orderly: bool, deadline: Deadline) -> N
     ending = [name for name in sessions if name not in server.remote_sessions]
     for closing in [write(thread, encode_close(name)) for name in ending]:
         closing.result(deadline.timeout_s())
-
-
-def raise_level(server: EmbeddedServer, level: int) -> None:
-    """Raise the island's feature level, unless it is already that high."""
-    if server.citizen.state.applied_log.replica.level < level:
-        write(server.thread, encode_raise(level, (server.citizen_id,))).result()
 
 
 def write(thread: CitizenThread, entry: bytes) -> Future[Any]:

@@ -13,7 +13,7 @@ from paxos_ray.embedding.command_server import CommandServer
 from paxos_ray.embedding.opening import start_for_visit
 from paxos_ray.embedding.ownership import Busy, Ownership, is_wanted
 from paxos_ray.embedding.server import EmbeddedServer
-from paxos_ray.embedding.succession import end_owner, raise_level
+from paxos_ray.embedding.succession import end_owner
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.inventory import citizen_paths
@@ -64,7 +64,7 @@ class Visitor:
         self._thread.begin()
         self._server = EmbeddedServer(self._thread, self._thread.started.result())
         try:
-            raise_level(self._server, OLDEST_SERVED)
+            self._server.raise_level_to(OLDEST_SERVED)
             commands = CommandServer(self._ownership, self._server, self.leave, self._take_over)
             commands.listen(None)
             if not self._ownership.owner.token:

@@ -299,6 +299,14 @@ def old_package_text(island: str, node: str, level: int) -> str:
     )
 
 
+def python_needed_error(island: str, level: int) -> UpgradeNeeded:
+    """Return the error for raising the level while stored code needs another Python version."""
+    return UpgradeNeeded(
+        f"island {island!r} stays at feature level {level} while it has code that needs another "
+        "Python version. Its `python_needed` alarms say what to do"
+    )
+
+
 def older_citizens_error(island: str, older: Sequence[Introduction]) -> UpgradeNeeded:
     """Build the error for citizens that offer a feature level too low for this release."""
     ids = [citizen.identity.id for citizen in older if not citizen.keeps_level]

@@ -278,6 +278,7 @@ AlarmKind = Literal[
     "mixed_releases",
     "release_too_old",
     "upgrade_needed",
+    "python_needed",
     "other",
 ]
 """Users' monitoring depends on these, so they never change. The manual explains each."""

@@ -196,6 +196,7 @@ class CitizenReport(NamedTuple):
         unattended_s: How long ago the latest long period began and ended in which no relay gave
             the citizen a turn.
         disk_problem: Why its directory cannot be written, apart from a lack of space.
+        python_needs: See `PythonNeeds.found`.
     """
 
     id: str
@@ -257,6 +258,7 @@ class CitizenReport(NamedTuple):
     keeps_level: bool = False
     unattended_s: tuple[float, float] | None = None
     disk_problem: str = ""
+    python_needs: tuple[str, ...] = ()
 
     def completed(self, introduction: Introduction | None) -> CitizenReport:
         """Fill in what a citizen before 0.17 omits, and what a coordinator before 0.17 drops."""

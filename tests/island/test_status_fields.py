@@ -13,6 +13,7 @@ ABOUT_THE_ISLAND |= {"level", "offered_level", "keeps_level"}
 
 def test_each_reported_field_reaches_users():
     in_messages = {"catch_up", "install_failures", "install_error", "disk_problem", "unattended_s"}
+    in_messages.add("python_needs")
     assert set(CitizenReport._fields) == {*REPORTED.values(), *ABOUT_THE_ISLAND, *in_messages}
 
 

@@ -17,9 +17,10 @@ from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level
 from paxos_ray.wire import messages
 from paxos_ray.wire.codec import seal, unseal
-from paxos_ray.wire.errors import UpgradeNeeded, older_citizens_error
+from paxos_ray.wire.errors import UpgradeNeeded, older_citizens_error, python_needed_error
 from paxos_ray.wire.events import sentence
 from paxos_ray.wire.messages import ClientAnswer
+from paxos_ray.wire.reports import Introduction
 from paxos_ray.wire.requests import KeepLevel
 
 log = logging.getLogger("paxos_ray")
@@ -28,7 +29,7 @@ _POLL_INTERVAL_S = 1.0
 _RETRY_DELAY_S = 2.0
 
 
-async def raise_feature_level(router: Router) -> None:
+async def raise_feature_level(router: Router, membership: Membership) -> None:
     """Run forever, raising the level whenever all citizens report support for a higher one."""
     seen = -1
     has_reported = False
@@ -37,9 +38,13 @@ async def raise_feature_level(router: Router) -> None:
         # At `OLDEST_SERVED` and above, an older citizen can only be a newcomer, which is rejected.
         if router.level < OLDEST_SERVED and not has_reported:
             has_reported = _report_older_citizens(router)
+        if is_supported := _may_rise(router):  # an offer depends on the citizen's latest state
+            await _fresh_introductions(router, membership)
         government = router.government
         common = FIRST if government is None else _common_level(router, government)
         if government is None or common <= router.level:
+            if is_supported:
+                await asyncio.sleep(_POLL_INTERVAL_S)
             seen = await router.changed.wait(seen, _POLL_INTERVAL_S)
             continue
         body = encode_raise(common, sorted(government.citizens))
@@ -57,11 +62,8 @@ async def stop_keeping_level(router: Router, membership: Membership) -> int | No
 
     Raises `UpgradeNeeded` and changes nothing if a citizen's release prevents a higher level.
     """
-    await _call_leader(router, messages.READ, seal([]))
-    ids = () if router.government is None else router.government.citizens
-    members = [router.members[id] for id in ids if id in router.members]
-    introductions = list(filter(None, await asyncio.gather(*map(membership.introduce, members))))
-    if not ids or len(introductions) < len(ids):
+    introductions = await _fresh_introductions(router, membership)
+    if not introductions:
         return None
     level = min(each.supported_level for each in introductions)
     if level <= router.level < max(LEVEL, *(each.supported_level for each in introductions)):
@@ -74,13 +76,34 @@ async def stop_keeping_level(router: Router, membership: Membership) -> int | No
             f"island {router.island!r} stays at feature level {router.level}, because {older}: "
             "install the newer package on every node, and run `paxos-ray renew`"
         )
-    if keeping := [m for m, each in zip(members, introductions, strict=True) if each.keeps_level]:
+    if keeping := [router.members[each.identity.id] for each in introductions if each.keeps_level]:
         await asyncio.to_thread(store_kept_level, router.republic, KeptLevel(0))
         for member in keeping:
             await router.citizens.attempt(member, member.citizen.request(KeepLevel(level=0)))
         return None  # the next call's introductions show the result
+    if router.level < level and all(each.level <= router.level for each in introductions):
+        raise python_needed_error(router.island, router.level)
     router.changed.notify()
     return router.level if router.level >= level else None
+
+
+def _may_rise(router: Router) -> bool:
+    """Return whether all citizens support a higher level, and no operator keeps the current one."""
+    ids = () if router.government is None else router.government.citizens
+    known = [router.members[id].introduction if id in router.members else None for id in ids]
+    return bool(ids) and all(
+        each is not None and each.supported_level > router.level and not each.keeps_level
+        for each in known
+    )
+
+
+async def _fresh_introductions(router: Router, membership: Membership) -> list[Introduction]:
+    """Have the citizens introduce themselves again. Returns none unless all of them respond."""
+    await _call_leader(router, messages.READ, seal([]))  # so that the leader has applied its log
+    ids = () if router.government is None else router.government.citizens
+    members = [router.members[id] for id in ids if id in router.members]
+    introductions = list(filter(None, await asyncio.gather(*map(membership.introduce, members))))
+    return introductions if len(introductions) == len(ids) else []
 
 
 def _report_older_citizens(router: Router) -> bool:

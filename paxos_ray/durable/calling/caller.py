@@ -4,6 +4,7 @@ Other threads only enqueue their calls.
 """
 
 import asyncio
+import logging
 import pickle
 import secrets
 import weakref
@@ -47,6 +48,7 @@ from paxos_ray.durable.data.protocol import (
     decode_reply,
 )
 from paxos_ray.machines.actors.calls import Store, query_of
+from paxos_ray.machines.actors.schema.answers import Summary, start_error_in
 from paxos_ray.machines.actors.schema.run_rows import FAILED, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
@@ -57,6 +59,8 @@ from paxos_ray.machines.pickling.unpickling import loads
 from paxos_ray.retry import Deadline, spawn
 from paxos_ray.wire import calls
 from paxos_ray.wire.errors import NoQuorum, PaxosError
+
+log = logging.getLogger("paxos_ray")
 
 CHECK_INTERVAL_S = 0.05
 """How often unanswered calls are checked."""
@@ -101,7 +105,8 @@ class ActorCaller:
         self._will_confirm = False
         self._session = client.session
         self._hosted_at = 0.0  # the last time that every call had a host
-        port = ClientPort(client, self._wake.from_loop)
+        self._logged_error = ""
+        self._port = port = ClientPort(client, self._wake.from_loop)
         new_id = partial(secrets.token_hex, 8)
         self._calls = PendingCalls(
             name,
@@ -250,11 +255,23 @@ class ActorCaller:
         elif now - self._hosted_at >= SUPERVISE_INTERVAL_S:
             self._hosted_at = now
             client.link.hosts.supervise()
+            self._port.read(query_of(self._name, Store.summary), self._log_start_error)
         if (queued or calls.has_work) and (self._timer is None or due < self._timer_due):
             if self._timer is not None:
                 self._timer.cancel()
             self._timer = self._loop.call_at(due, self._on_timer)
             self._timer_due = due
+
+    def _log_start_error(self, summary: Summary, error: Exception | None) -> None:
+        """Say why calls have no host, once for each reason."""
+        failed = None if error else start_error_in(summary)
+        if failed is not None and failed.error != self._logged_error and self._calls.lacks_host:
+            self._logged_error = failed.error
+            log.warning(
+                "calls to the actors %r are waiting, because a host cannot start: %s",
+                self._name,
+                failed.error,
+            )
 
     def _confirm_later(self) -> None:
         self._will_confirm = True

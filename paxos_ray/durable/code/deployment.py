@@ -15,6 +15,7 @@ from paxos_ray.durable.code.failure_handlers import checked_handlers
 from paxos_ray.durable.code.installed_files import installed_parts
 from paxos_ray.durable.code.local_values import lacks_local_values, reduce_deployed
 from paxos_ray.durable.code.migrations import GivenMigrations, MigrationPlan
+from paxos_ray.durable.code.other_pythons import can_run
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.ray_handles import has_other_handles
 from paxos_ray.durable.code.reach import Reach
@@ -59,6 +60,7 @@ from paxos_ray.machines.pickling.fingerprint import fingerprints
 from paxos_ray.machines.pickling.hidden_fields import hidden_fields, hidden_fields_in
 from paxos_ray.machines.pickling.layouts import Layout, layout_of, layouts_in
 from paxos_ray.machines.pickling.member_values import is_digest
+from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
 from paxos_ray.machines.standard.backlog import MAX_WAITING
@@ -280,8 +282,7 @@ def stored_version(
 
 def is_outdated(current: Deployment, code: Code) -> bool:
     """Return whether the `current` deployment has superseded this code."""
-    can_run = current["python"] == PYTHON or source_of(current) is not None
-    return code["fingerprint"] in current["former"] and can_run
+    return code["fingerprint"] in current["former"] and can_run(current)
 
 
 def successor(
@@ -341,6 +342,9 @@ def successor(
 
 def _differs_in_details(current: Deployment, code: Code) -> bool:
     """Return whether code must be deployed even though its fingerprint is unchanged."""
+    # A pickle from 0.18 or earlier has no text, and possibly no annotations.
+    if has_bare_bytecode(current["code"]) and not has_bare_bytecode(code["code"]):
+        return True
     has_other_options = source_of(current) != source_of(code)
     return has_other_options or has_other_handles(current, code) or has_more_parts(current, code)
 

@@ -6,13 +6,16 @@ were active in each generation. A stored state has been through the migrations o
 that wrote it. See `Writers`.
 """
 
+import ast
 import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from inspect import ismethod
-from types import FunctionType, MethodType
+from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
+from paxos_ray.durable.code.code_reader import ActorCodeReader
+from paxos_ray.durable.code.other_pythons import can_run_migration
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.code.text_loading import TextMigration
 from paxos_ray.durable.code.text_packing import TextPacker
@@ -31,6 +34,8 @@ from paxos_ray.machines.errors import InvalidClass, MigrationChanged, format_err
 from paxos_ray.machines.pickling.by_value import pack_function, unpack
 from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.migration_identity import migration_name, own_code, short_name
+from paxos_ray.machines.pickling.stored_code import has_bare_bytecode, text_of
+from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.wire.errors import InvalidArgument
 
 log = logging.getLogger("paxos_ray")
@@ -366,10 +371,12 @@ class MigrationPlan:
 
         Raises `MigrationChanged`.
         """
-        if known.python not in (PYTHON, ANY_PYTHON):  # hosts cannot load its bytecode
+        if not can_run_migration(known):
             self._correct(known, new)
             return
         if new.digest == known.digest:
+            if has_bare_bytecode(known.packed) and not has_bare_bytecode(new.packed):
+                self._active[self._active.index(known)] = known._replace(packed=new.packed)
             return
         former = self._deployment["former"]
         was_replaced = former.get(new.digest, _NOT_DEPLOYED) != _NOT_DEPLOYED
@@ -386,7 +393,10 @@ class MigrationPlan:
             return
         if new.digest in former:  # this version was passed before
             return
-        if not self._has_same_code(known, new, given.functions[new.name]):
+        has_same_code = self._has_same_code(known, new, given.functions[new.name])
+        if has_same_code and known.python not in (PYTHON, ANY_PYTHON):
+            return  # digests from different Python versions always differ
+        if not has_same_code:
             raise MigrationChanged(
                 f"the migration {new.name} was deployed before with different code. Nothing was "
                 "deployed. If this is a new migration, give it another name. If it replaces the "
@@ -424,7 +434,7 @@ class MigrationPlan:
         self.store()  # for `active_in`
 
     def _has_same_code(self, known: Migration, new: Migration, function: Migrate) -> bool:
-        if known.python not in (PYTHON, ANY_PYTHON):
+        if not can_run_migration(known):
             return False
         function = _with_code(function)
         try:
@@ -432,7 +442,8 @@ class MigrationPlan:
                 return text.own_digest == TextPacker(text.packages).own_digest(function)
             if TextMigration.parse(new.packed) is None:
                 function = unpack(new.packed)
-            digests = {self._digest_of(own_code(each)) for each in (unpack(known.packed), function)}
+            digest_of = self._digest_of if known.python == PYTHON else _digest_of_text
+            digests = {digest_of(own_code(each)) for each in (unpack(known.packed), function)}
         except Exception:  # noqa: BLE001 - the stored function's dependencies may be missing
             return False
         return len(digests) == 1
@@ -442,3 +453,16 @@ def _with_code(function: Migrate) -> Migrate:
     """Convert a callable object to its bound method, since its class is looked up by name."""
     call = type(function).__call__
     return MethodType(call, function) if isinstance(call, FunctionType) else function
+
+
+class _TextReader(ActorCodeReader):
+    """Identifies code by its text, which does not depend on the Python that compiled it."""
+
+    deep_classes = False
+
+    def _code(self, code: CodeType) -> bytes:
+        return self.of(ast.dump(ast.parse(text_of(code))))
+
+
+def _digest_of_text(value: Any) -> str:
+    return examine_class(value, _TextReader(cyclic=True, deep=True))[0]

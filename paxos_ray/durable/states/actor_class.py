@@ -32,6 +32,7 @@ from paxos_ray.durable.code.deployment import check_constructor, functions_of
 from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.import_guard import ImportGuard, watch_imports
 from paxos_ray.durable.code.installed_code import installed_code
+from paxos_ray.durable.code.other_pythons import can_run_migration
 from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_handles import RESULT_WARNING, is_ray_handle
@@ -39,7 +40,6 @@ from paxos_ray.durable.code.task_errors import TASK_MARK, as_task_error
 from paxos_ray.durable.collections.base import DurableCollection
 from paxos_ray.durable.collections.owner import current_collections, touched_items
 from paxos_ray.durable.data.deployment_fields import (
-    ANY_PYTHON,
     Deployed,
     Migration,
     imports_of,
@@ -64,7 +64,6 @@ from paxos_ray.durable.states.state_reducer import StateReducer
 from paxos_ray.durable.transient import transient_names
 from paxos_ray.machines.actors.runs.values import PLACEHOLDER
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.errors import (
     CannotSnapshot,
     InvalidArguments,
@@ -296,7 +295,7 @@ class ActorClass:
 
     def load_migration(self, migration: Migration) -> Callable[[Any], Any]:
         """Load a migration function. Unpickling errors propagate."""
-        if migration.python not in (PYTHON, ANY_PYTHON):
+        if not can_run_migration(migration):
             raise InvalidClass(
                 f"it was compiled by Python {migration.python}: pass it to island.actors again"
             )

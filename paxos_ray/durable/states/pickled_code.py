@@ -11,6 +11,7 @@ from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.code.class_survey import survey_of
 from paxos_ray.durable.code.deployment import ACTOR_CLASS
 from paxos_ray.durable.code.late_imports import changed_file_alarms
+from paxos_ray.durable.code.other_pythons import can_run
 from paxos_ray.durable.code.program_code import undefined_globals
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.code.ray_ids import RayIds
@@ -55,7 +56,7 @@ class PickledCode(LoadedCode):
     def __init__(self, client: Client, deployment: Deployed, warn: Callable[[str], None]) -> None:
         self._deployment = deployment
         name = deployment["class"]
-        if deployment["python"] != PYTHON:
+        if not can_run(deployment):
             raise InvalidClass(
                 f"{name} was compiled by Python {deployment['python']}, and the cluster runs "
                 f"{PYTHON}: deploy it again with island.actors. The states are kept"

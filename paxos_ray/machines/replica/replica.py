@@ -1,6 +1,6 @@
 """The replica: all replicated state as of one log position."""
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any, NamedTuple
@@ -9,6 +9,7 @@ from paxos_ray.core.government import Government
 from paxos_ray.core.log import NOTHING, Entry
 from paxos_ray.core.position import Position
 from paxos_ray.core.renamed import formerly_promise
+from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.recorded_failures import Failures
@@ -247,6 +248,11 @@ class Replica:
                         python = decoded.python
                     elif isinstance(decoded, Batch):
                         _check_code(decoded.operations, python)
+
+    @property
+    def actor_stores(self) -> Mapping[str, ActorStore]:
+        """The stores of all groups of durable actors, by name."""
+        return self._objects.messages.stores
 
     def objects_needing_python(self) -> list[tuple[str, str, str]]:
         """Return the name, class name and Python version of each object that needs its class."""

@@ -367,8 +367,12 @@ class ActorHosts:
         self._hosts[host] = record._replace(node=node, pid=pid)
         self.retention.note_success(version)
         # This code can start, so no host needs the previous deployment anymore.
+        proven = self.deployments
         for other in [each for each in self._deployments if each != version]:
             self._retire(context, other)
+        if len(proven) > 1 and context.level >= Feature.FUNCTION_TEXT:
+            for deployment in proven:
+                self.kept.share_text(deployment)
         if self._error is not None and self._error.version == version:
             self._error = None
         self._plan(context)

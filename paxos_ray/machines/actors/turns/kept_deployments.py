@@ -7,6 +7,9 @@ from paxos_ray.machines.actors.schema.run_rows import VersionUse
 from paxos_ray.machines.actors.schema.source_rows import root_of
 from paxos_ray.machines.actors.tables import Tables
 from paxos_ray.machines.actors.turns.sources import Sources
+from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
+
+_PICKLES = "code", "companions", "related", "related to", "names", "arguments"
 
 
 class KeptDeployments:
@@ -33,6 +36,19 @@ class KeptDeployments:
         """Keep a deployment until `drop_unused` finds no need for it."""
         self._rows.put(version, (deployment,))
         self.uses.setdefault(version, VersionUse())
+
+    def share_text(self, donor: Mapping[str, Any]) -> None:
+        """Give `donor`'s pickles to the versions that stored the same code without its text.
+
+        Runs that are pinned to those versions can then continue on another Python version.
+        """
+        if has_bare_bytecode(donor.get("code", b"")):
+            return
+        for version in self.uses:
+            kept = self.get(version) or {}
+            is_same = all(kept.get(name) == donor.get(name) for name in ("fingerprint", "python"))
+            if is_same and has_bare_bytecode(kept.get("code", b"")):
+                self._rows.put(version, ({**kept, **{name: donor[name] for name in _PICKLES}},))
 
     def count(self, version: int, is_failed: bool, change: int) -> None:
         """Add `change` to the number of runs that need this version."""
