@@ -44,6 +44,7 @@ from paxos_ray.machines.pickling.by_value import (
     key_of,
 )
 from paxos_ray.machines.pickling.layouts import Layout
+from paxos_ray.machines.pickling.missing_code import missing_functions
 from paxos_ray.machines.pickling.outlines import error_stand_in, is_outline, is_stand_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.unpickling import loads
@@ -58,8 +59,9 @@ class PickledCode(LoadedCode):
         name = deployment["class"]
         if not can_run(deployment):
             raise InvalidClass(
-                f"{name} was compiled by Python {deployment['python']}, and the cluster runs "
-                f"{PYTHON}: deploy it again with island.actors. The states are kept"
+                f"{name} was compiled by Python {deployment['python']}, this is Python {PYTHON}, "
+                f"and {missing_functions(deployment['code'])[-1]} has no source text: deploy it again "
+                "with island.actors. The states are kept"
             )
         imports = imports_of(deployment)
         self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))

@@ -21,7 +21,9 @@ def missing_functions(packed: bytes) -> list[str]:
     with suppress(Exception):  # `EOFError` after the last one
         while True:
             reader.load()
-    return [name for name in dict.fromkeys(reader.missing) if not is_generated_name(name)]
+    # Annotations are stored as values, but a named tuple also keeps their unused function.
+    needed = (name for name in reader.missing if not name.endswith("__annotate__"))
+    return [name for name in dict.fromkeys(needed) if not is_generated_name(name)]
 
 
 class _Reader(InertUnpickler):
