@@ -28,7 +28,7 @@ from paxos_ray.transport.ray_calls import find_named
 from paxos_ray.transport.ray_internals import actor_record
 from paxos_ray.transport.rpc import translate_error
 from paxos_ray.wire import calls
-from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded
+from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.requests import (
     BRIEFING_INTERVAL_S,
@@ -95,8 +95,6 @@ class CoordinatorWatch:
             except (RayError, NotAdmitted, OSError, RuntimeError) as error:
                 cause = translate_error(error)
                 self._has_ended = isinstance(cause, ProcessEnded | NotAdmitted)
-                if isinstance(cause, UpgradeNeeded):  # it is alive, but runs an earlier release
-                    self._on_heard()
                 if not self._has_ended:
                     await self._pause(CHECK_INTERVAL_S)
 

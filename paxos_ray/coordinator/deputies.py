@@ -123,7 +123,7 @@ class Deputies:
             return True
         seats = router.settings.seats(self._membership.target.citizens)
         lacks_relay = self._is_acting or DEPUTY in router.links.addresses
-        return needs_second_deputy(len(self._citizen_nodes()), seats, router.level, lacks_relay)
+        return needs_second_deputy(len(self._citizen_nodes()), seats, lacks_relay)
 
     def _citizen_nodes(self) -> set[str]:
         """Return the live nodes that run the government's citizens, even silent ones."""

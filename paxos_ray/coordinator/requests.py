@@ -1,7 +1,5 @@
 """Handles a coordinator's requests, which `wire.requests` describes."""
 
-from dataclasses import replace
-
 import ray
 
 from paxos_ray.coordinator.maintenance.feature_level import stop_keeping_level
@@ -11,7 +9,6 @@ from paxos_ray.coordinator.maintenance.survey_events import SurveyEvents
 from paxos_ray.coordinator.relay import Relay
 from paxos_ray.wire import requests
 from paxos_ray.wire.events import Rows, from_rows, to_rows
-from paxos_ray.wire.reports import Progress
 from paxos_ray.wire.requests import Handlers
 
 
@@ -55,26 +52,3 @@ def coordinator_handlers(
         requests.SuperviseHosts.handler(lambda _: hosts.wake()),
         requests.RaiseLevel.handler(raise_level),
     )
-
-
-async def progress_with(
-    progress: Progress,
-    handlers: Handlers,
-    samples_since: float | None = None,
-    events: Rows | None = None,
-    environment: bool = False,
-) -> Progress:
-    """Add the data that a client requests through the extra arguments of `Coordinator.progress`.
-
-    A client of 0.16 that has met a coordinator of 0.14 keeps sending these instead of
-    requests, even after renewals. Delete this function once 0.16 is no longer served.
-    """
-    answer = handlers.answer_async
-    if events is not None:
-        progress = replace(progress, events=await answer(requests.ReadEvents(new=events)))
-    if environment:
-        progress = replace(progress, environment=await answer(requests.ReadEnvironment()))
-    if samples_since is not None:
-        samples = await answer(requests.ReadSamples(since=samples_since))
-        progress = replace(progress, samples=samples)
-    return progress

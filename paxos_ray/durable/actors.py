@@ -173,8 +173,7 @@ class Actors[T](Messages):
         returns the handle if `get_if_exists` is true. It does not wait for the actor's open run.
 
         Like a method, `create` has `remote`, `submit`, `send` and `options`, and takes `timeout_s`
-        unless the constructor has such a parameter. Below feature level 22, it raises
-        `UpgradeNeeded`.
+        unless the constructor has such a parameter.
 
         Example:
             ```python
@@ -214,7 +213,7 @@ class Actors[T](Messages):
 
         context = current_context.get()
         if type(context) is Context and context.level < Feature.CREATED_ACTORS:
-            # A replicated method must fail exactly as it does on citizens of earlier releases.
+            # An old log is being replayed, and this entry must fail as it did originally.
             raise AttributeError("'Actors' object has no attribute 'create'")
         return Create(self._client, self.name)
 
@@ -235,7 +234,6 @@ class Actors[T](Messages):
         Raises:
             ActorExists: The actor exists, and `get_if_exists` is False.
             InvalidArguments: The constructor does not accept the arguments.
-            UpgradeNeeded: The island is below feature level 22, or a host runs an earlier release.
         """
         return await (await self.create.submit(key, *args, get_if_exists=get_if_exists, **kwargs))
 

@@ -9,7 +9,6 @@ Journals and pickles refer to these classes, so they must keep their names.
 from copy import copy
 from typing import Any, Self, Unpack
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.response import Response
 from paxos_ray.durable.handles import ActorHandle, ActorMethod
@@ -18,12 +17,9 @@ from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Send
 from paxos_ray.machines.actors.schema.keys import ActorKey, encode_key
 from paxos_ray.machines.actors.schema.rows import CREATE, GET_OR_CREATE
-from paxos_ray.machines.classes.running_method import in_replicated_method, outside_workflow
-from paxos_ray.machines.errors import InvalidArguments, UnknownMethod
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import flag
-from paxos_ray.wire.errors import UpgradeNeeded
 
 
 class Create[T](Identified):
@@ -78,9 +74,6 @@ class Create[T](Identified):
         if not args:
             raise InvalidArguments("create.send takes the actor's key as its first argument")
         method = self._method_for(args[0], kwargs.pop("get_if_exists", False))
-        if not in_replicated_method():  # there, `Actors.create` has checked the level
-            with outside_workflow():  # a level never falls, so a replay passes this check too
-                feature_level.require(self._client, Feature.CREATED_ACTORS, method.patience_s)
         return method.send.remote(*args[1:], **kwargs)
 
     def _method_for(self, key: ActorKey, get_if_exists: bool) -> _Constructor:
@@ -104,10 +97,6 @@ class _Constructor(ActorMethod):
         # Earlier releases did not describe the constructor, which then receives every argument.
         return argument in self._description_field("parameters").get(CREATE, (argument,))
 
-    def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
-        operation, _ = super()._operation(args, kwargs)
-        return operation, Feature.CREATED_ACTORS
-
     def _add(self, operation: Operation, payload: bytes, response: Response[Any]) -> Response[Any]:
         handle: ActorHandle[Any] = ActorHandle(self._client, self._object, self._actor)
         return super()._add(operation, payload, _CreationResponse(handle, response.weight))
@@ -124,13 +113,3 @@ class _CreationResponse(Response[ActorHandle[Any]]):
 
     def set_result(self, value: object) -> None:
         super().set_result(self._handle)
-
-    def set_error(self, error: Exception) -> None:
-        # Hosts are upgraded after the level has risen. 0.16 and 0.17 send this message.
-        refusals = (f"has no public method {name!r}" for name in (CREATE, GET_OR_CREATE))
-        if isinstance(error, UnknownMethod) and any(each in str(error) for each in refusals):
-            error = UpgradeNeeded(
-                f"{self._handle!r} was not created, because its host runs an earlier paxos_ray: "
-                "install this release on every node, and let `paxos-ray renew` finish"
-            )
-        super().set_error(error)

@@ -236,7 +236,6 @@ class ActorMethod(ObjectMethod):
             UnknownMethod: The method is not a workflow.
             InvalidArgument: An option is invalid, or a durable actor method, including a workflow,
                 tried to join a run.
-            UpgradeNeeded: `if_open="join_queued"` was used below feature level 21.
             NoContext: `in_parents_place` was used without a parent.
 
         Example:
@@ -274,7 +273,7 @@ class ActorMethod(ObjectMethod):
         and starts that the caller sent earlier. Signals, and messages that are still delayed, do
         not count. A run that waits for `max_runs` has not started, but a retried run has.
 
-        Since feature level 21, neither option joins a run that was cancelled, directly or through
+        Neither option joins a run that was cancelled, directly or through
         an ancestor, even while it is still cleaning up. A run that catches its cancellation can be
         joined again once it continues as new.
 

@@ -21,7 +21,7 @@ Returns a `ClientWelcome`.
 """
 
 ATTACH_FORWARDED = "attach_forwarded"
-"""A gateway's version of `ATTACH`, after which sessions outlive the connection. Added in 0.17.
+"""A gateway's version of `ATTACH`, after which sessions outlive the connection.
 
 Returns the fields of a `ClientWelcome`, and the worker's Python version.
 """
@@ -30,7 +30,7 @@ CALL = "call"
 """A call that carries a `Request` and returns the method's result and error."""
 
 GROUP_STAGE = "group_stage"
-"""Takes a group's pickled name and returns the value of its `Stage`. Added in 0.17."""
+"""Takes a group's pickled name and returns the value of its `Stage`."""
 
 
 class Stage(Enum):

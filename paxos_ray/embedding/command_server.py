@@ -53,7 +53,6 @@ _RETURN_TIMEOUT_S = 3.0
 _STOP_TIMEOUT_S = 5.0
 _ACCEPT_RETRY_DELAY_S = 1.0
 _VOLUME_POLL_INTERVAL_S = 0.5
-_CLASS_POLL_INTERVAL_S = 0.01
 _LAST_EVENTS_TIMEOUT_S = 0.25
 _MAX_PIECES = 4  # concurrent large-value pieces per connection
 
@@ -233,7 +232,6 @@ class _Connection(PacedLine):
         self._is_client = False
         self._is_forwarded = False
         self._pieces = 0
-        self._class_deadline: Deadline | None = None
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -304,11 +302,6 @@ class _Connection(PacedLine):
             done(None, unknown_request_error(name))
         elif method is calls.open:
             spawn(self._open(done))
-        elif method is calls.await_class:
-            # Keep-alives wait too, so the delay must stay well below the session's lifetime.
-            deadline = Deadline(commands.server.settings.session_ms / 1000 / 2)
-            self._class_deadline = self._class_deadline or deadline
-            self._await_class(done, self._class_deadline, *arguments)
         elif method.receiver is Receiver.OWNER:
             routes = Routes(
                 calls.supervise.route(self._supervise),
@@ -332,25 +325,6 @@ class _Connection(PacedLine):
 
     def _adopt(self, *sessions: Position) -> None:
         self.sessions |= self._commands.server.remote_sessions.intersection(sessions)
-
-    def _await_class(self, done: Done, deadline: Deadline, group: str) -> None:
-        """Pause the line, so that no call finds the group missing or outdated during startup."""
-        hosts = self._commands.hosts
-
-        def must_wait() -> bool:
-            return hosts is not None and hosts.may_pass_class(group) and not deadline.expired
-
-        async def wait() -> None:
-            while must_wait() and not self._commands.is_over:  # noqa: ASYNC110 - it depends on time
-                await asyncio.sleep(_CLASS_POLL_INTERVAL_S)
-            done(None, None)
-            self.resume()
-
-        if must_wait():
-            self.pause()
-            spawn(wait())
-        else:
-            done(None, None)
 
     def _transfer_piece(self, method: str, arguments: tuple[Any, ...], done: Done) -> None:
         def transferred(result: Any, error: Exception | None) -> None:

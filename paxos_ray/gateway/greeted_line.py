@@ -13,7 +13,6 @@ from paxos_ray.lines.gateway_protocol import (
     GREETING,
     MARK,
     OLDEST_VERSION,
-    PARTS_VERSION,
     RECEPTION,
     VERSION,
     Greeting,
@@ -50,8 +49,7 @@ class GreetedLine(PacedLine):
         """Done with True once the caller has authenticated, or with False if the line closes."""
         self._admission = admission
         self._first_bytes: bytes | None = b""  # None once the greeting was accepted
-        self._client_version = OLDEST_VERSION
-        self._parts: PartedFrames | None = None  # None for an older client
+        self._parts: PartedFrames | None = None  # None until the client is admitted
 
     def finish(self) -> None:
         """Close the line, giving the caller a moment to receive what was already sent."""
@@ -81,8 +79,7 @@ class GreetedLine(PacedLine):
         is_admitted = super()._continue_handshake(handshake)
         if is_admitted:
             set_outcome(self.admitted, True, None)
-            if self._client_version >= PARTS_VERSION:
-                self._frames = self._parts = PartedFrames(super()._send)
+            self._frames = self._parts = PartedFrames(super()._send)
         return is_admitted
 
     def _greet(self, received: bytes) -> None:
@@ -97,7 +94,6 @@ class GreetedLine(PacedLine):
             verdict = self._judge(greeting, hello)
             if verdict is Verdict.ACCEPTED:
                 self._first_bytes = None
-                self._client_version = greeting.version
                 self._transport.write(RECEPTION.pack(*Reception(MARK, VERSION, verdict)))
                 super().data_received(hello)
             else:

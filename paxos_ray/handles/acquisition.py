@@ -14,7 +14,7 @@ from paxos_ray.core.retirement import EPOCH
 from paxos_ray.handles.background import await_answer, call_until_answered, in_background
 from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.grants import Grant, GrantId, Lease
-from paxos_ray.handles.keep_alive import check_level, keep_alive
+from paxos_ray.handles.keep_alive import keep_alive
 from paxos_ray.handles.loss_watch import OnLost, check_callback, known_lease, watch_grant
 from paxos_ray.handles.standard import StandardCall, StandardObject
 from paxos_ray.handles.step_grants import note_grant, note_wait
@@ -29,7 +29,6 @@ from paxos_ray.handles.steps import (
 )
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import MachineError, NotHeld
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.replica.registry import RETIRED
 from paxos_ray.machines.standard.offers import PASSED
 from paxos_ray.machines.values.checks import Duration, flag, in_milliseconds
@@ -223,20 +222,16 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
     response: Response[Any] | None = None  # the call to withdraw if this fails
     tried = False
     client, claim_ms = spec.handle.client, CLAIM_MS
-    if spec.is_kept_alive:
-        with _describe_timeouts(spec.handle, "no response in time; the request was not made"):
-            yield from check_level(spec.handle)
     try:
         while True:
             request, confirm = spec.calls()
             lease = Lease.starting_now(spec.lease_ms)
             may_wait = yield from has_time()
             # On a test island, time would pass faster than a waiter can claim its offer.
-            may_lapse = may_wait and spec.has_offers and client.link.has_real_time
-            is_probe = may_lapse and client.seen is None  # its response tells the feature level
-            arguments = spec.arguments(may_wait and not is_probe)
-            if may_lapse and client.level >= Feature.LAPSING_OFFERS:
+            if may_wait and spec.has_offers and client.link.has_real_time:
                 request, arguments, confirm = spec.lapsing_request(claim_ms)
+            else:
+                arguments = spec.arguments(may_wait)
             response = yield from send(request, *arguments)
             note_wait(response)
             answer, status = yield from _final_status(spec, response, confirm)
@@ -259,8 +254,6 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                 if lease.left_s(1.0) < 0 or not client.link.has_real_time:  # it may have expired
                     status = _pass_over(spec, answer[1])
             response = None
-            if is_probe and status is WAITING and client.seen is not None:
-                continue
             if status is PASSED_OVER:  # a slow connection or a busy process needs more time
                 claim_ms = min(2 * claim_ms, _MAX_CLAIM_MS)
             if status is LOST:

@@ -62,8 +62,8 @@ class Holding[T]:
     ends earlier. The holder's session is then shown as `(0, 0)`. A lease is shortened to the
     island's `session_ms`, which does not limit how long a live holder keeps it.
 
-    The option costs one more write before the grant is returned, and ten per lease. It raises
-    `UpgradeNeeded` below feature level 22. On a test island, the lease starts as the session ends.
+    The option costs one more write before the grant is returned, and ten per lease. On a test
+    island, the lease starts as the session ends.
     """
 
     def __init__(

@@ -447,8 +447,6 @@ class IslandObjects:
             ConfiguredOtherwise: The limiter is already configured with a different rate or period.
             InvalidArguments: `rate` or `period_s` is invalid or missing.
             WrongKind: `rate` is given, and the name belongs to another kind of object.
-            UpgradeNeeded: `rate` is given, and some citizens run a release before 0.17, or before
-                0.18 for a dict.
         """
         limiter = handles.RateLimiter(self._client, name)
         if rate is not None and (period_s is not None or isinstance(rate, Mapping | tuple)):

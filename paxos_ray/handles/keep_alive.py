@@ -8,15 +8,13 @@ import asyncio
 from contextvars import Context
 from typing import Any, Final
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.response import Response
 from paxos_ray.handles.background import await_answer
 from paxos_ray.handles.grants import SESSION_ENDED, UNEXPLAINED, Grant, GrantCall, GrantId
-from paxos_ray.handles.steps import Steps, WaitStep, ask
+from paxos_ray.handles.steps import Steps, ask
 from paxos_ray.machines.errors import MachineError, NotHeld
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import qualified
 from paxos_ray.machines.standard.leases import LeasedObject
 from paxos_ray.retry import spawn
@@ -24,15 +22,6 @@ from paxos_ray.wire.errors import OutcomeUnknown, PaxosError
 
 RENEW_AFTER: Final = 0.1
 """When to renew, as a fraction of the lease. The rest is what an outage may take."""
-
-
-def check_level(handle: Any) -> Steps[None]:
-    """Raise `UpgradeNeeded` before a request is made, if its lease could not be kept alive."""
-    client = handle.client
-    if client.level < Feature.KEPT_LEASES:
-        yield from ask(handle.state, 0)  # learns the level, and waits out an outage like any call
-        check = feature_level.require, feature_level.require_async
-        yield WaitStep(*check, (client, Feature.KEPT_LEASES))
 
 
 def keep_alive(handle: Any, id: GrantId, lease_ms: int) -> Steps[Grant]:

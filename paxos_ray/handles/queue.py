@@ -65,10 +65,9 @@ class Queue[V = Any](GrantingHandle):
 
     #### Workers that die while waiting
 
-    A worker that dies while waiting in `take` or `taking` delays an item by three seconds, or until
-    its session expires if the island is below feature level 22. The item does not lose an attempt,
-    because a worker that had to wait confirms the delivery with an extra write. A delivery to a
-    ticket from `ask` always counts as an attempt.
+    A worker that dies while waiting in `take` or `taking` delays an item by three seconds. The item
+    does not lose an attempt, because a worker that had to wait confirms the delivery with an extra
+    write. A delivery to a ticket from `ask` always counts as an attempt.
 
     #### Tickets and IDs
 

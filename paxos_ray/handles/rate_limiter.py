@@ -19,11 +19,9 @@ from paxos_ray.handles.acquisition import (
 from paxos_ray.handles.rate_values import plain_arguments
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardCall
 from paxos_ray.handles.steps import NotSent, Steps, answer_to, ask, has_time, send, wait, wait_async
-from paxos_ray.machines.errors import InvalidArguments, NotHeld
-from paxos_ray.machines.level import Feature
+from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.standard.rate_arguments import (
     Amount,
-    EarlierForms,
     Key,
     as_given,
 )
@@ -46,7 +44,7 @@ class Rate(NamedTuple):
 
 
 class _TakesPeriod[**P, R](ChangeMethod[P, R]):
-    """A method with amounts or durations, some of which need `Feature.SEVERAL_QUOTAS`.
+    """A method whose amounts and durations are converted to plain values.
 
     Pickled methods refer to this class by name.
     """
@@ -55,13 +53,6 @@ class _TakesPeriod[**P, R](ChangeMethod[P, R]):
         return super().arguments(
             client, plain_arguments(self.name, self.in_order(args, kwargs)), {}
         )
-
-    def level_for(self, arguments: tuple[Any, ...]) -> int:
-        try:
-            EarlierForms.changes[self.name].check(arguments)
-        except InvalidArguments, KeyError:
-            return Feature.SEVERAL_QUOTAS
-        return Feature.RATE_LIMITERS
 
 
 class _AwaitsOffer[**P, R](ChangeMethod[P, R]):
@@ -120,7 +111,6 @@ class RateLimiter(GrantingHandle):
 
     _ask = _TakesPeriod(Machine.acquire)
     _await_offer = _AwaitsOffer(Machine.await_offer)
-    _claim = ChangeMethod(Machine.claim)
     _estimate = _TakesPeriod(Machine.estimate)
     _collect = ChangeMethod(Machine.collect)
     _report = ChangeMethod(Machine.report)
@@ -152,8 +142,6 @@ class RateLimiter(GrantingHandle):
             InvalidArguments: An argument is invalid, `amount` exceeds the rate, or the limiter has
                 no rate because it was never configured or was retired.
             IslandFull: The island is full, the key is new, and the limiter has over 1,000 others.
-            UpgradeNeeded: `amount` is 0 or a dict, or `key` is not a string, and the island is
-                below feature level 22.
         """
         return wait(self._acquire(amount, key), timeout_s)
 
@@ -182,10 +170,6 @@ class RateLimiter(GrantingHandle):
                 _, receipt = yield from obtain(_QuotaSpec(self, amount, key))
             except NotHeld:
                 continue  # the limiter was resized or retired, and a new request will say which
-            except NotSent:
-                # A new process checks the feature level, which gives up during a slow failover.
-                if not (yield from has_time()):
-                    raise
             else:
                 return RateGrant(self, receipt or None)  # `state` returns 0 instead
 
@@ -231,7 +215,7 @@ class RateGrant:
 
         Raises:
             InvalidArguments: `used` is invalid or names an unknown quota.
-            UpgradeNeeded: The grant was made while some citizens ran a release before 0.18.
+            UpgradeNeeded: The grant was made and stored below feature level 22.
 
         #### Very late settlements
 
@@ -253,9 +237,7 @@ class RateGrant:
     def _settle(self, used: Amount) -> Steps[None]:
         if self._receipt is None:
             raise UpgradeNeeded(
-                f"{self!r} cannot be settled, because some citizens ran an older paxos_ray when it "
-                "was made: install this release on every node, then renew the island. If the "
-                "island keeps its feature level, run `paxos-ray raise-level`"
+                f"{self!r} cannot be settled, because it was made below feature level 22"
             )
         while True:
             try:
@@ -270,16 +252,12 @@ class RateGrant:
 
 
 class _GrantLoader:
-    """Pickles as `RateLimiter._load_grant`, or else as a function that returns None.
-
-    `acquire` returned None in 0.17, whose clients and hosts may still receive its result.
-    """
+    """Pickles as `RateLimiter._load_grant`, in the form that stored grants and digests have."""
 
     def __call__(self, parts: Any) -> RateGrant:
         return RateGrant(*parts)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # The `inspect` method of 0.17 would fail on a `getattr` with a default.
         return getattr_static, (RateLimiter, "_load_grant", {}.get)
 
 
@@ -292,7 +270,7 @@ class _QuotaSpec(RequestSpec[None]):
         request = limiter._ask  # noqa: SLF001 - these calls are private only to users
         super().__init__(limiter, request, lambda wait: (amount, key, wait), None)
         self._await_offer = limiter._await_offer  # noqa: SLF001
-        self._limiter = limiter
+        self._collect = limiter._collect  # noqa: SLF001
         self._estimate = limiter._estimate  # noqa: SLF001
         self._report = limiter._report  # noqa: SLF001
         self._amount = amount
@@ -305,24 +283,16 @@ class _QuotaSpec(RequestSpec[None]):
         cancel: StandardCall[Any, Any] = self.handle.cancel
         return cancel
 
-    @property
-    def _has_receipts(self) -> bool:
-        return self.handle.client.level >= Feature.SEVERAL_QUOTAS
-
-    @property
-    def _claim(self) -> StandardCall[Any, Any]:
-        return self._limiter._collect if self._has_receipts else self._limiter._claim  # noqa: SLF001
-
     def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any]]:
         self._sent_at, self._claim_s = real_time.monotonic(), inf
-        return self.ask, self._claim
+        return self.ask, self._collect
 
     def note_confirmation(self) -> None:
         self._sent_at = real_time.monotonic()
 
     def lapsing_request(self, claim_ms: int) -> Request:
         self._claim_s = claim_ms / 1000
-        return Request(self._await_offer, (claim_ms, self._amount, self._key), self._claim)
+        return Request(self._await_offer, (claim_ms, self._amount, self._key), self._collect)
 
     def status_when_gone(self, cancel_result: str) -> RequestStatus:
         return PASSED_OVER  # or the limiter was resized, in which case a new request will say so
@@ -331,12 +301,10 @@ class _QuotaSpec(RequestSpec[None]):
         ticket = answer[1]
         # The period also begins when the session ends or the claim lapses, so a grant must not be
         # used after that.
-        while self._may_have_expired() or (
-            self._has_receipts and type(status.payload) is not tuple
-        ):
+        while self._may_have_expired() or type(status.payload) is not tuple:
             self._sent_at = real_time.monotonic()
             try:
-                result = yield from ask(self._claim, ticket)
+                result = yield from ask(self._collect, ticket)
             except OutcomeUnknown:
                 return None
             if isinstance(result, tuple):

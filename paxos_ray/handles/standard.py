@@ -121,8 +121,6 @@ class MachineMethod[**P, R]:
 
     reads: ClassVar[bool]
     """Whether the method is a query."""
-    level_for: ClassVar[Callable[[Any, tuple[Any, ...]], int] | None] = None
-    """Returns the feature level that a call needs, if that depends on its arguments."""
 
     def __init__(self, function: Callable[..., R]) -> None:
         self.name = function.__name__
@@ -285,8 +283,7 @@ class StandardCall[**P, R](Method[R]):
             raise InvalidArguments(
                 f"{error}; {place} is an ObjectRef: {references.advice}"
             ) from None
-        level = method.since if method.level_for is None else method.level_for(arguments)
-        return (self._object, self._method, arguments), level
+        return (self._object, self._method, arguments), method.since
 
 
 class _TypedCall[**P, R](StandardCall[P, R]):

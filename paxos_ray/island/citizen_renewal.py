@@ -5,28 +5,19 @@ coordinator still runs the earlier release. This module therefore uses only call
 coordinator understands.
 """
 
-from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
-
-import ray
 
 from paxos_ray.core.government import Government
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, Control, with_grace
 from paxos_ray.island.events import tell_coordinator
-from paxos_ray.island.progress import left_to_renew
 from paxos_ray.island.relay_renewal import restart_coordinator
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.retry import Deadline
-from paxos_ray.transport.ray_calls import actors_of, call_ray
 from paxos_ray.wire import calls
-from paxos_ray.wire.errors import Superseded, TimedOut, UpgradeNeeded, old_package_text
+from paxos_ray.wire.errors import Superseded
 from paxos_ray.wire.events import counted, event_now
-from paxos_ray.wire.legacy_texts import outdated_newcomers
 from paxos_ray.wire.reports import Progress
-from paxos_ray.wire.settings import CITIZEN, TargetSize
-
-_STOP_TIMEOUT_S = 60.0  # for stopping a renewal that has failed
+from paxos_ray.wire.settings import TargetSize
 
 
 def replace_citizens(
@@ -46,7 +37,6 @@ def replace_citizens(
                 f"renewal of island {island!r}: another client has since stopped it, restarted it, "
                 f"or set the target to {progress.target.citizens} citizens"
             )
-        _check_newcomers(control, start, progress, deadline)
         if progress.government is not None and progress.government.citizens.keys().isdisjoint(ids):
             return progress
         # Resend on every poll, because a restarted coordinator forgets the request.
@@ -61,16 +51,11 @@ def replace_citizens(
         raise
 
 
-def stop_replacing(
-    control: Control, timeout_s: float, deadline: Deadline, meanwhile: Callable[[], object] = bool
-) -> bool:
-    """Stop replacing citizens and wait for the target size. Returns whether there were any left.
-
-    `meanwhile` is called while no coordinator is running.
-    """
+def stop_replacing(control: Control, timeout_s: float, deadline: Deadline) -> bool:
+    """Stop replacing citizens and wait for the target size. Returns whether there were any left."""
     control.ask(calls.alive(), deadline)  # an acting deputy would not know about the renewal
     progress = control.progress(deadline)
-    remaining = left_to_renew(progress)
+    remaining = progress.to_renew
     if not remaining:
         return False
     # If a replacement has started, the island has one citizen too many. The newest one leaves.
@@ -81,12 +66,12 @@ def stop_replacing(
     leaving = tuple(id for id in newest_first if id not in remaining)[:1]
     target = reissue_target(control, progress.target, deadline, leaving)
     # A restart is the only way to make every release forget a renewal.
-    restart_coordinator(control, deadline, meanwhile)
+    restart_coordinator(control, deadline)
     task = f"stopping the renewal of island {control.client.island!r}"
 
     def poll(news: int) -> Progress:
         progress = control.progress(with_grace(deadline), news)
-        if left_to_renew(progress):
+        if progress.to_renew:
             raise Superseded(f"{task}: another client has since started another renewal")
         return progress
 
@@ -95,30 +80,6 @@ def stop_replacing(
     text = f"The renewal was stopped, with {kept} left to replace."
     tell_coordinator(control, event_now("renewal", "info", text))
     return True
-
-
-def _check_newcomers(
-    control: Control, start: Progress, progress: Progress, deadline: Deadline
-) -> None:
-    """Stop the renewal and raise `UpgradeNeeded` if a newcomer was too old since the `start`.
-
-    Coordinators from 0.17 on do that themselves.
-    """
-    island, government = control.client.island, progress.government
-
-    def kill_newcomers() -> None:
-        # The next coordinator would start to remove a citizen for one that can never join.
-        for id, actor in actors_of(island, CITIZEN).items():
-            if government is not None and id not in government.citizens:
-                call_ray(ray.kill, actor)
-
-    earlier = outdated_newcomers(start.underway)
-    for id, node in outdated_newcomers(progress.underway).items():
-        if id not in earlier:
-            with suppress(TimedOut, Superseded):  # the cause matters more
-                stop_replacing(control, _STOP_TIMEOUT_S, Deadline(_STOP_TIMEOUT_S), kill_newcomers)
-            why = old_package_text(island, node, read_level(control, deadline))
-            raise UpgradeNeeded(f"the renewal was abandoned, because {why}")
 
 
 def reissue_target(

@@ -29,9 +29,9 @@ def await_deputy(client: Client, government: Government, launch_deadline: Deadli
         return
     deadline = Deadline(launch_deadline.left_s(at_most=DEPUTY_WAIT_S))
     awaited, seats = [DEPUTY], len(government.parliament)
-    if needs_second_deputy(len(government.citizens), seats, client.level):  # if spread out
+    if needs_second_deputy(len(government.citizens), seats):  # if spread out
         nodes = {each.node for each in introductions_of(citizens_of(client.link))}
-        if needs_second_deputy(len(nodes), seats, client.level):
+        if needs_second_deputy(len(nodes), seats):
             awaited.append(SECOND_DEPUTY)
     while not deadline.expired:
         failover = cast(RayLink, client.link).failover

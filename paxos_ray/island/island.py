@@ -333,7 +333,7 @@ class Island(IslandActors):
             TimedOut: The renewal did not finish in time. The island continues replacing its
                 citizens until `stop_renewal` is called, and the level rises unless it is kept.
                 Calling `renew` again replaces every citizen that exists at that point.
-            UpgradeNeeded: A citizen is not running this release or one of the two before it.
+            UpgradeNeeded: A citizen is not running this release or the one before it.
                 Nothing is changed, and the message lists other ways to upgrade. Also raised if a
                 node's release is too old for the island's feature level, which ends the renewal.
             NotEnoughCitizens: The island has only one voter, as it does with one or two citizens.

@@ -24,7 +24,6 @@ from paxos_ray.client.interfaces import CallFailed
 from paxos_ray.island.citizen_renewal import read_level, reissue_target
 from paxos_ray.island.control import ATTEMPT_TIMEOUT_S, RETRY_DELAY_S, Control
 from paxos_ray.island.events import tell_coordinator
-from paxos_ray.island.progress import left_to_renew
 from paxos_ray.machines.level import LEVEL, OLDEST_SERVED
 from paxos_ray.machines.operations import REGISTRY, encode_pass
 from paxos_ray.retry import Deadline
@@ -34,7 +33,7 @@ from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level, stored_kept_level
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import unseal
-from paxos_ray.wire.errors import NotAdmitted, PaxosError, Superseded, TimedOut, UpgradeNeeded
+from paxos_ray.wire.errors import NotAdmitted, PaxosError, Superseded, TimedOut
 from paxos_ray.wire.events import event_now
 from paxos_ray.wire.messages import ClientAnswer
 from paxos_ray.wire.requests import KeepLevel
@@ -178,7 +177,7 @@ class LevelKeeper:
         if self._level is None:  # this renewal has changed nothing, but an earlier one may continue
             progress = control.progress(deadline)
             makes_permanent = self._is_permanent and is_kept_temporarily(progress.republic)
-            if not (left_to_renew(progress) or makes_permanent):
+            if not (progress.to_renew or makes_permanent):
                 return
             self._republic, self._level = progress.republic, read_level(control, deadline)
         level = self._level
@@ -247,8 +246,7 @@ def _kept_at(republic: str, level: int) -> KeptLevel:
 def _update_outdated_level(republic: str, level: int) -> None:
     """Stop keeping a level that the island has passed, as it can under an earlier release.
 
-    New citizens would offer that level until they have the state, and a coordinator before 0.17
-    would reject them as too old.
+    New citizens would offer that level until they have the state.
     """
     kept = call_ray(stored_kept_level, republic)
     if kept is not None and 0 < kept.level < level:
@@ -273,8 +271,7 @@ def _tell_citizens(control: Control, level: int) -> dict[str, PendingRequest[Non
 
 def _await_all(calls: dict[str, PendingRequest[None]], deadline: Deadline) -> None:
     for call in calls.values():
-        # Citizens before 0.17 reject the request, but they offer no higher level.
-        with suppress(UpgradeNeeded, CallFailed, NotAdmitted):
+        with suppress(CallFailed, NotAdmitted):
             call.get(deadline.left_s(at_least=0.01))
 
 
@@ -294,8 +291,7 @@ def _await_majority(
         voters = () if government is None else government.parliament
         for id in (calls.keys() - keeping).intersection(voters):
             with suppress(CallFailed, NotAdmitted):
-                with suppress(UpgradeNeeded):  # see `_await_all`
-                    calls[id].wait(RETRY_DELAY_S)
+                calls[id].wait(RETRY_DELAY_S)
                 keeping.add(id)
         if government is not None and len(keeping.intersection(voters)) >= government.quorum:
             return

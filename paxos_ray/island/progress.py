@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator
 
-from paxos_ray.wire.legacy_texts import citizens_to_renew
 from paxos_ray.wire.reports import Progress
 
 GROUP_FROM = 4
@@ -27,11 +26,6 @@ class CopyWatch:
         self._acclimated = acclimated
         self._copied_bytes = max(before, progress.copied_bytes)
         return progress.copied_bytes > before
-
-
-def left_to_renew(progress: Progress) -> tuple[str, ...]:
-    """Return the citizens that a renewal has yet to replace."""
-    return citizens_to_renew(progress.underway) if progress.to_renew is None else progress.to_renew
 
 
 def summary(progress: Progress) -> str:

@@ -1,7 +1,6 @@
 """Restarts the coordinator of an island and its deputies, for `Island.renew`."""
 
 import contextlib
-from collections.abc import Callable
 
 import ray
 
@@ -15,7 +14,7 @@ from paxos_ray.transport.older_releases import is_older_relay
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.ray_calls import call_ray, find_named, named
 from paxos_ray.wire import calls
-from paxos_ray.wire.errors import TimedOut, UpgradeNeeded
+from paxos_ray.wire.errors import TimedOut
 from paxos_ray.wire.requests import ReportDeputy
 from paxos_ray.wire.settings import DEPUTIES, DEPUTY, DEPUTY_IDLE_TIMEOUT_S
 
@@ -72,13 +71,8 @@ def restart_relays(control: Control, deadline: Deadline) -> None:
         _await_voters(control, Deadline(deadline.left_s(at_least=ATTEMPT_TIMEOUT_S)))
 
 
-def restart_coordinator(
-    control: Control, deadline: Deadline, meanwhile: Callable[[], object] = bool
-) -> None:
-    """Have Ray restart the coordinator while the deputy serves clients. Raises `TimedOut`.
-
-    `meanwhile` is called while the new process starts.
-    """
+def restart_coordinator(control: Control, deadline: Deadline) -> None:
+    """Have Ray restart the coordinator while the deputy serves clients. Raises `TimedOut`."""
     island, coordinator = control.client.island, control.client.coordinator
     old_pid = control.ask(calls.alive(), deadline, attempt_s=PING_TIMEOUT_S)
     # This call wakes the deputy. Clients would find it anyway, but later.
@@ -86,7 +80,6 @@ def restart_coordinator(
         deputy = Peer(named(DEPUTY, island), coordinator.credentials)
         deputy.alive.remote().get(timeout=PING_TIMEOUT_S)
     _restart(coordinator)
-    meanwhile()
     _await_successor(control, old_pid, deadline)
 
 
@@ -102,7 +95,7 @@ def _await_deputy(deputy: Peer) -> None:
     while not deadline.expired:
         blocking.sleep(_DRAIN_S)  # Ray kills the old process asynchronously
         with contextlib.suppress(NoAnswer, ProcessLost):
-            with contextlib.suppress(ProcessEnded, UpgradeNeeded):  # it will never report
+            with contextlib.suppress(ProcessEnded):  # it will never report
                 deputy.request(ReportDeputy()).get(PING_TIMEOUT_S)
             return
 

@@ -11,7 +11,6 @@ from paxos_ray.lines.gateway_protocol import (
     HEARTBEAT_INTERVAL_S,
     MARK,
     OLDEST_VERSION,
-    PARTS_VERSION,
     RECEPTION,
     VERSION,
     Greeting,
@@ -49,7 +48,7 @@ class GatewayLine(Line):
         self.on_heartbeat: Callable[[float], None] = lambda silent_s: None
         """Receives for how many seconds the island's worker has been silent."""
         self._island = island
-        self._parts: PartedFrames | None = None  # None for an older gateway
+        self._parts: PartedFrames | None = None  # None until the gateway has accepted it
         self._lane: Hashable = None  # of the call that is being sent
         self._endpoint = endpoint
         self._reception: bytes | None = b""  # None once the gateway has accepted the greeting
@@ -101,8 +100,7 @@ class GatewayLine(Line):
                 return
             data = self._reception[RECEPTION.size :]
             self._reception = None
-            if reception.version >= PARTS_VERSION:
-                self._frames = self._parts = PartedFrames(super()._send)
+            self._frames = self._parts = PartedFrames(super()._send)
         if not self._transport.is_closing():
             super().data_received(data)
 

@@ -18,11 +18,8 @@ MARK: Final = b"paxosgwy"
 VERSION: Final = 2
 """The latest version of the protocol. The two ends use the lower of their versions."""
 
-PARTS_VERSION: Final = 2
-"""The first version in which large frames are sent in `parts`."""
-
-OLDEST_VERSION: Final = 1
-"""The oldest version that is still supported. It must cover the two previous releases."""
+OLDEST_VERSION: Final = 2
+"""The oldest version that is still supported. It must cover the previous release."""
 
 HEARTBEAT_INTERVAL_S: Final = 0.5
 """How often a gateway sends frame number 0, so that clients can tell silence from a slow call.

@@ -23,7 +23,7 @@ FIRST: Final = 1
 LEVEL: Final = 23
 """The highest level that this release supports."""
 
-OLDEST_SERVED: Final = 20
+OLDEST_SERVED: Final = 22
 """The level of the oldest release that can run alongside this one.
 
 Callers can assume all features up to this level, because a client never uses an island below it. An

@@ -23,8 +23,6 @@ from paxos_ray.wire.version import __version__
 class FolderProxy(AttachedProxy):
     """Connects to each worker that owns the island's directory."""
 
-    _pauses_older_owners = True
-
     def __init__(self, target: Target, unpickle: Callable[..., Client]) -> None:
         self.directory = Path(target.location)
         self._finder = OwnerFinder(self.directory)
@@ -47,11 +45,9 @@ class FolderProxy(AttachedProxy):
 
     @override
     def _is_awaiting_worker(self) -> bool:
-        """Return whether the worker is down, stopping, or delaying all calls as it starts."""
+        """Return whether the worker is down or stopping."""
         if self._line is None or not self._line.methods:
             return super()._is_awaiting_worker()
-        if GROUP_STAGE not in self._line.methods and self._stages.unready_since:
-            return not self._is_overdue(min(self._stages.unready_since.values()))
         with suppress(StorageError):
             return self._finder.find()[0].is_ending
         return False
@@ -73,7 +69,7 @@ class FolderProxy(AttachedProxy):
             return no_worker_message(self.name, self.directory, owner)
         with ExitStack() as on_failure:
             on_failure.callback(line.close)
-            if ATTACH not in line.methods or owner.protocol != PROTOCOL:
+            if GROUP_STAGE not in line.methods or owner.protocol != PROTOCOL:
                 return older_worker_message(self.name, owner, "this client")
             if (fields := await introduce(line, ATTACH, self.credentials)) is None:
                 return no_worker_message(self.name, self.directory, owner)

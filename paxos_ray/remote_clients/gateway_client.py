@@ -63,7 +63,7 @@ class GatewayClient(RemoteClient):
     def use_line(self, line: GatewayLine) -> None:
         """Adopt a new connection, on which nothing is staged yet."""
         self.line = line
-        self._calls.stages_large = STAGE in line.methods
+        self._calls.stages_large = True
         self._staging = self._calls.staged = None
         self._wake.from_loop()
 

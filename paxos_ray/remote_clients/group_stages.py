@@ -9,16 +9,12 @@ from typing import Any, Final
 from paxos_ray import real_time
 from paxos_ray.client.event_loop import set_outcome
 from paxos_ray.client.interfaces import ConnectionLost
-from paxos_ray.embedding.command_calls import CALL, GROUP_STAGE, Request, Stage
+from paxos_ray.embedding.command_calls import GROUP_STAGE, Stage
 from paxos_ray.lines.line import Line
 from paxos_ray.retry import spawn
-from paxos_ray.wire import calls
 
 SILENCE_S: Final = 2.5
 """How long a starting owner can be silent before its group counts as unchanged."""
-
-_OLDER_SILENCE_S: Final = 1.5
-"""How long an older owner can be silent. It delays probes, so this is below `UNRESPONSIVE_S`."""
 
 _POLL_INTERVALS_S: Final = {Stage.EXPECTED: 0.02, Stage.DORMANT: 0.25}
 
@@ -28,14 +24,12 @@ class GroupStages:
 
     Args:
         report: Called periodically with a group and its stage.
-        pauses_older_owners: Whether to use `await_class` if the owner has no `GROUP_STAGE`.
     """
 
-    def __init__(self, report: Callable[[str, Stage], None], pauses_older_owners: bool) -> None:
+    def __init__(self, report: Callable[[str, Stage], None]) -> None:
         self.unready_since: dict[str, float] = {}
         """When each group that is not known to be `READY` became unavailable."""
         self._report = report
-        self._pauses_older_owners = pauses_older_owners
         self._groups: set[str] = set()
         self._line: Line | None = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -50,7 +44,7 @@ class GroupStages:
 
     def connect(self, line: Line) -> None:
         """Ask a new owner about all groups."""
-        if GROUP_STAGE in line.methods or self._pauses_older_owners:
+        if GROUP_STAGE in line.methods:
             self._line = line
             self._tasks = [spawn(self._follow(line, group)) for group in self._groups]
 
@@ -63,21 +57,16 @@ class GroupStages:
             self.unready_since.setdefault(group, real_time.monotonic())
 
     async def _follow(self, line: Line, group: str) -> None:
-        is_older = GROUP_STAGE not in line.methods
-        stage = Stage.EXPECTED if is_older else None  # an older owner responds only when ready
+        stage = None
         while stage is not Stage.READY:
             response = asyncio.get_running_loop().create_future()
-            done = partial(_set_response, response)
-            if is_older:
-                line.call(CALL, pickle.dumps(tuple(Request.of(calls.await_class(group)))), done)
-            else:
-                line.call(GROUP_STAGE, pickle.dumps(group), done)
-            await asyncio.wait([response], timeout=_OLDER_SILENCE_S if is_older else SILENCE_S)
+            line.call(GROUP_STAGE, pickle.dumps(group), partial(_set_response, response))
+            await asyncio.wait([response], timeout=SILENCE_S)
             while stage is not None and not response.done():
                 self._report(group, stage)
                 await asyncio.wait([response], timeout=_POLL_INTERVALS_S[stage])
             encoded = await response
-            stage = Stage.READY if is_older or encoded is None else Stage(encoded)
+            stage = Stage.READY if encoded is None else Stage(encoded)
             self._report(group, stage)
             if stage is not Stage.READY:
                 await asyncio.sleep(_POLL_INTERVALS_S[stage])

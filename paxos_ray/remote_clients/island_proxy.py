@@ -42,8 +42,6 @@ class IslandProxy(IslandEndpoint):
     Subclasses decide how to connect.
     """
 
-    _pauses_older_owners = False  # see `GroupStages`
-
     def __init__(self, name: str, credentials: Credentials) -> None:
         super().__init__("")
         self.name = name
@@ -55,7 +53,7 @@ class IslandProxy(IslandEndpoint):
         self._line: Line | None = None
         self._queue: deque[_Queued] = deque()
         self._used_groups: set[str] = set()
-        self._stages = GroupStages(self._note_stage, self._pauses_older_owners)
+        self._stages = GroupStages(self._note_stage)
         self._error: Exception | None = None
         self._hosts = _RemoteHosts(self)
         lazy_hosts[self._hosts] = self._note_use

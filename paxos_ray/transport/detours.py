@@ -31,8 +31,7 @@ from paxos_ray.transport.line_rpc import ASK_HOST, Done
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import PROCESS_TIMEOUT_S, own_ip_toward, process_answers
 from paxos_ray.transport.ray_internals import actor_record, has_ray_client
-from paxos_ray.transport.rpc import translate_error
-from paxos_ray.wire.errors import PaxosError, UpgradeNeeded
+from paxos_ray.wire.errors import PaxosError
 from paxos_ray.wire.reports import RayAddress
 from paxos_ray.wire.requests import ProbeProcess
 from paxos_ray.wire.signing import Credentials
@@ -50,9 +49,6 @@ ASK_CITIZENS_AFTER_S = 4.0
 
 A lost host is usually replaced by then, so its many callers do not keep the citizens busy.
 """
-
-REPLACED_WITHIN_S = 10.0
-"""A coordinator that responds has replaced a lost host within this time."""
 
 _WITNESS_TIMEOUT_S = 2 * PROCESS_TIMEOUT_S
 
@@ -168,7 +164,7 @@ class DetouringPeer(HostPeer):
                 is_free = self._witnessing is None or self._witnessing.done()
                 if is_free and self._called_at >= witness_after and not self._has_warned:
                     witness_after = self._clock() + ASK_CITIZENS_AFTER_S
-                    self._witnessing = spawn(self._ask_witnesses(address, silent_since))
+                    self._witnessing = spawn(self._ask_witnesses(address))
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 if not (self._pending or self._has_answered):
                     await self._has_news.wait()
@@ -215,26 +211,15 @@ class DetouringPeer(HostPeer):
         relay.ask(ASK_HOST, arguments, lambda result, error: set_outcome(answer, result, error))
         return await within(answer, PROCESS_TIMEOUT_S)
 
-    async def _ask_witnesses(self, address: RayAddress, silent_since: float) -> None:
+    async def _ask_witnesses(self, address: RayAddress) -> None:
         """Warn if the host is alive although no relay forwards calls to it."""
-        is_still_routed = self._called_at - silent_since >= REPLACED_WITHIN_S
         citizens = await in_thread(self._helpers.citizens)
         is_alive = False
         for probe in asyncio.as_completed([_probe_from(each, address) for each in citizens]):
-            answer = await probe
-            if is_still_routed and isinstance(answer, UpgradeNeeded):
-                # Before 0.17, citizens cannot probe. The coordinator does, and has kept the host.
-                answer = await self._is_coordinator_alive()
-            if is_alive := answer is True:
+            if is_alive := await probe:
                 break
         if is_alive and not await process_answers(address, PROCESS_TIMEOUT_S):
             self._warn(address, "No relay can forward its calls, so they wait for the repair")
-
-    async def _is_coordinator_alive(self) -> bool:
-        with contextlib.suppress(RayError, PaxosError, TimeoutError):
-            async with asyncio.timeout(_WITNESS_TIMEOUT_S):
-                return bool(await self._helpers.coordinator().alive.remote())
-        return False
 
     def _warn(self, address: RayAddress, effect: str) -> None:
         if not (self._has_warned or self._has_answered):
@@ -250,14 +235,14 @@ class DetouringPeer(HostPeer):
 
 
 def _forwards(relay: Peer) -> bool:
-    """Return whether there is a line to a relay whose release forwards calls to hosts."""
+    """Return whether there is an open line over which a relay forwards calls to hosts."""
     return relay.line is not None and ASK_HOST in relay.line.methods
 
 
-async def _probe_from(citizen: Peer, address: RayAddress) -> bool | Exception:
-    """Return whether a citizen reaches the process at `address`, or why it cannot tell."""
+async def _probe_from(citizen: Peer, address: RayAddress) -> bool:
+    """Return whether a citizen reaches the process at `address`. False if it cannot tell."""
     try:
         async with asyncio.timeout(_WITNESS_TIMEOUT_S):
             return await citizen.request(ProbeProcess(address=address))
-    except (RayError, PaxosError, TimeoutError) as error:
-        return translate_error(error)
+    except RayError, PaxosError, TimeoutError:
+        return False

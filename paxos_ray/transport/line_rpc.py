@@ -24,13 +24,13 @@ ECHO = "echo"
 """A no-op method that tests whether a line still works."""
 
 WATCH = "watch_session"
-"""A relay's method since 0.17. Its arguments are a session or None, and a `ProcessTree`."""
+"""A relay's method. Its arguments are a session or None, and a `ProcessTree`."""
 
 ASK_CITIZEN = "ask_citizen"
-"""A relay's method since 0.17. Its arguments are a citizen's ID, a method and its arguments."""
+"""A relay's method. Its arguments are a citizen's ID, a method and its arguments."""
 
 ASK_HOST = "ask_host"
-"""A relay's method since 0.18. Its arguments are a host's ID, a method and its arguments."""
+"""A relay's method. Its arguments are a host's ID, a method and its arguments."""
 
 Done = Callable[[Any, Exception | None], None]
 """A callback that receives a call's result or error."""

@@ -11,7 +11,7 @@ from paxos_ray.retry import Deadline
 from paxos_ray.transport.failover import Failover
 from paxos_ray.transport.rpc import translate_error
 from paxos_ray.wire.calls import Call
-from paxos_ray.wire.errors import NotAdmitted, PaxosError, UpgradeNeeded
+from paxos_ray.wire.errors import NotAdmitted, PaxosError
 from paxos_ray.wire.requests import REQUEST, AskDeputy, Request
 
 ASK_DEPUTY_AFTER_S = 0.75
@@ -79,7 +79,7 @@ class Query:
                     return answer
             except NoAnswer:
                 continue
-            except CallFailed, NotAdmitted, UpgradeNeeded:
+            except CallFailed, NotAdmitted:
                 pass  # only the coordinator's errors count
             del calls[deputy]
         return None

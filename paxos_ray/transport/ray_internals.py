@@ -185,9 +185,7 @@ def store_kept_level(republic: str, kept: KeptLevel, *, overwrite: bool = True) 
     """Store an island's `kept_level` in Ray's key-value store, where new citizens look it up.
 
     Their arguments cannot carry it, because a coordinator on an earlier release would drop it.
-
-    A leading zero marks a temporary level. Release 0.17 reads the same number, and drops the mark
-    whenever it stores a level. A separate key would outlive that, and mislabel a permanent level.
+    A leading zero marks a temporary level.
     """
     value = f"0{kept.level}" if kept.is_temporary else str(kept.level)
     _store_value(_kept_level_key(republic), value.encode(), overwrite)

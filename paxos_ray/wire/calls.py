@@ -268,8 +268,3 @@ def start_hosts(group: str, /) -> None:
 @_declare(Receiver.OWNER, blocks=False, is_forwarded=True)
 def supervise() -> None:
     """See `Hosts.supervise`."""
-
-
-@_declare(Receiver.OWNER, blocks=False, is_forwarded=False)
-def await_class(group: str, /) -> None:
-    """Delay all later calls while the group is expected, for a peer that predates `GROUP_STAGE`."""

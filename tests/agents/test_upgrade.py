@@ -11,7 +11,7 @@ import pytest
 
 import paxos_ray
 from tests.agents.application import source
-from tests.released.installed import LIMIT_S, OLDEST_SERVED_RELEASE, Packages, old_and_new
+from tests.released.installed import LIMIT_S, SERVED, Packages, old_and_new
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
@@ -81,7 +81,7 @@ def test_an_application_continues_through_a_live_upgrade(tmp_path, provider):
     sent = []
     deploy = "str(group := island.actors('desks', Desk, source=True, hosts=1))"
     charged = "island.counter('charged').value()"
-    packages = Packages(tmp_path, OLDEST_SERVED_RELEASE)
+    packages = Packages(tmp_path, SERVED)
     with old_and_new(packages) as (old, new):
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(PROGRAM)!r}))")
@@ -124,8 +124,8 @@ def test_an_application_continues_through_a_live_upgrade(tmp_path, provider):
         for actor, price, port in (("ann", 10, new_port), ("bob", 100, old_port)):
             assert request(port, f"/{actor}/runs/open/signals/more", 3, "last")[0] == 204
             assert result(port, actor) == [
-                [price, OLDEST_SERVED_RELEASE],
-                [2 * price, OLDEST_SERVED_RELEASE],
+                [price, SERVED],
+                [2 * price, SERVED],
                 [3 * price, paxos_ray.__version__],
             ]
         assert new.ask(charged) == 660

@@ -23,7 +23,7 @@ from paxos_ray.lines.handshake import Handshake
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.remote_clients import command_proxy
 from paxos_ray.remote_clients.stored_folder import StoredFolder
-from tests.released.installed import OLDEST_SERVED_RELEASE
+from tests.released.installed import SERVED
 from tests.support.soon import SOON_S, until
 
 RELEASED = Path(__file__).parents[1] / "released"
@@ -253,7 +253,7 @@ def test_a_folder_with_several_citizens_is_rejected_and_keeps_its_files(embed, r
 
 
 def test_a_visit_keeps_the_feature_level(embed):
-    shutil.copytree(RELEASED / OLDEST_SERVED_RELEASE / "pipelines", "state/pipelines")
+    shutil.copytree(RELEASED / f"{SERVED}-py3.14" / "pipelines", "state/pipelines")
     with closing(StoredFolder("state")) as folder:
         island = folder.attach("pipelines", None)
         assert island.counter("sold").increment() == 1

@@ -192,18 +192,6 @@ def test_the_deputy_yields_to_a_new_coordinator_that_only_the_voters_can_reach(w
     run(play)
 
 
-def test_a_coordinator_of_an_earlier_release_counts_as_alive(world):
-    async def play():
-        await world.start()
-        world.fall_silent(Verdict.LOST)
-        await world.loss
-        world.error = UpgradeNeeded("it has no such request")
-        await world.watch.await_return()
-        assert not world.listening.done()
-
-    run(play)
-
-
 def test_the_watch_ends_when_the_island_is_shut_down(world):
     async def play():
         await world.start()

@@ -9,13 +9,12 @@ from paxos_ray.coordinator.health import alarms_in, health_of
 from paxos_ray.coordinator.membership import joining, launches
 from paxos_ray.coordinator.relaying import quorum
 from paxos_ray.core.government import Citizen
-from paxos_ray.machines.level import Feature
 from paxos_ray.transport.peer import Peer
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import NoQuorum, TimedOut
 from paxos_ray.wire.events import from_rows
-from paxos_ray.wire.requests import AskDeputy, BriefDeputy, ReadEvents
+from paxos_ray.wire.requests import AskDeputy, ReadEvents
 from paxos_ray.wire.settings import CITIZEN, COORDINATOR, DEPUTY, SECOND_DEPUTY
 from paxos_ray.wire.signing import NO_SECRET
 from tests.virtual.cluster import HEAD, HEALTH_CHECKS_S, Handle
@@ -68,16 +67,12 @@ def test_relays_start_on_voters_nodes_in_different_zones(citizens, nodes, seed):
     play(scenario, citizens, nodes, seed)
 
 
-@pytest.mark.parametrize(("nodes", "level"), [(1, 0), (2, 0), (5, Feature.THIRD_RELAY - 1)])
-def test_there_is_no_second_deputy_without_the_nodes_or_the_level(nodes, level):
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_there_is_no_second_deputy_without_the_nodes(nodes):
     async def scenario(island):
         assert [*island.relay_machines()] == [COORDINATOR, DEPUTY]
-        if level:
-            lost = cut(island, "coordinator")
-            await keeps_serving(island, ANY, lost, seconds=12.0)
-            assert island.acting_machines() and SECOND_DEPUTY not in island.cluster.names
 
-    play(scenario, 5, nodes, kept_level=level)
+    play(scenario, 5, nodes)
 
 
 @pytest.mark.parametrize("nodes", [1, 5])
@@ -111,19 +106,6 @@ def test_the_second_deputy_comes_and_goes_with_the_fifth_voter():
         assert (await island.report()).second_deputy_node is None
 
     play(scenario, 3, 5)
-
-
-def test_the_second_deputy_leaves_when_a_coordinator_without_briefings_returns():
-    """Release 0.16 sends none, and knows nothing about the deputy that started in its absence."""
-
-    async def scenario(island):
-        del island.cluster.names[COORDINATOR].instance._requests._functions[BriefDeputy]
-        await asyncio.sleep(2.0)
-        lost = cut(island, "coordinator")
-        await until(lambda: SECOND_DEPUTY in island.process_names())
-        await repair(island, 3, ANY, lost)
-
-    play(scenario, 3, 4)
 
 
 @pytest.mark.parametrize("is_relaying", [False, True])

@@ -399,25 +399,6 @@ def test_check_runs_compares_pending_creations_with_the_new_constructor(tallies)
     assert "unit" in call.error
 
 
-def test_an_older_island_rejects_every_form(island, monkeypatch):
-    monkeypatch.setattr(Feature, "CREATED_ACTORS", LEVEL + 1)
-    tallies = island.actors("tallies", Tally, args=(1,))
-    for attempt in (
-        lambda: island.actors("others", Tally, auto_create=False),
-        lambda: tallies.create("bob", 2),
-        lambda: tallies.create.send("bob", 2),
-        lambda: asyncio.run(tallies.create_async("bob", 2)),
-        lambda: tallies["ann"].spawn("bob", 2),
-    ):
-        with pytest.raises(paxos_ray.UpgradeNeeded):
-            attempt()
-    with pytest.raises(AttributeError, match="no attribute 'create'"):
-        island.deploy("registrar", Registrar).register(tallies)
-    with pytest.raises(paxos_ray.UnknownMethod):  # the store responds as earlier releases do
-        tallies._write(Store.post, "sbob", "<create>", b"", 0, 0)
-    assert (list(tallies), tallies.waiting(), "others" in island.objects()) == ([], 0, False)
-
-
 def test_deploying_a_class_again_with_other_arguments_warns(island, caplog):
     class Other(Tally):
         def reset(self) -> None:
@@ -433,3 +414,13 @@ def test_deploying_a_class_again_with_other_arguments_warns(island, caplog):
     assert warnings() == 0
     island.actors("a", Tally, args=(3,))
     assert warnings() == 1
+
+
+def test_an_old_log_replays_a_creation_as_an_error(island, monkeypatch):
+    monkeypatch.setattr(Feature, "CREATED_ACTORS", LEVEL + 1)
+    tallies = island.actors("tallies", Tally, args=(1,))
+    with pytest.raises(AttributeError, match="no attribute 'create'"):
+        island.deploy("registrar", Registrar).register(tallies)
+    with pytest.raises(paxos_ray.UnknownMethod):
+        tallies._write(Store.post, "sbob", "<create>", b"", 0, 0)
+    assert (list(tallies), tallies.waiting()) == ([], 0)

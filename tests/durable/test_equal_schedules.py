@@ -8,7 +8,6 @@ import pytest
 from paxos_ray import context, workflow
 from paxos_ray.machines.actors.calls import Store
 from paxos_ray.machines.actors.methods import inspection_methods
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.support.soon import until
 
 HOURLY = "0 * * * *"
@@ -52,9 +51,7 @@ def timers(jobs, key="a"):
     return {timer.name: timer for timer in jobs.inspect(key).timers}
 
 
-@pytest.mark.parametrize("level", [LEVEL, LEVEL + 1], ids=["current", "older island"])
-def test_an_unnamed_schedule_is_found_again(island, jobs, monkeypatch, level):
-    monkeypatch.setattr(Feature, "REPLACED_SCHEDULES", level)
+def test_an_unnamed_schedule_is_found_again(island, jobs, monkeypatch):
     monkeypatch.setattr(inspection_methods, "LOAD_BYTES", 1)  # one timer per page
     jobs["b"].schedule((5,))
     other, name, same = jobs["a"].schedule((1,), (0, 8), (8, 0))

@@ -116,7 +116,7 @@ def test_the_islands_own_secret(tmp_path, gateways):
         assert "wrong secret" in gateways.output
 
 
-def test_a_worker_of_the_previous_release_is_not_served(tmp_path, gateways):
+def test_a_worker_that_is_too_old_is_not_served(tmp_path, gateways):
     """It would end a session along with the gateway's connection."""
     with Shop(tmp_path, gateways) as shop:
         source = 'island = paxos_ray.embed("shop", storage="state"); note("up"); time.sleep(600)'

@@ -277,7 +277,7 @@ def test_a_closed_port_and_an_unknown_name(monkeypatch):
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", paxos_ray.NotAdmitted, "not a gateway"),
         (RECEPTION.pack(MARK, 9, Verdict.OLD_VERSION), paxos_ray.UpgradeNeeded, "9.*this process$"),
         (RECEPTION.pack(MARK, 0, Verdict.ACCEPTED), paxos_ray.UpgradeNeeded, "0.*the gateway$"),
-        (RECEPTION.pack(MARK, 1, Verdict.ACCEPTED) + bytes(999), paxos_ray.WrongSecret, "not have"),
+        (RECEPTION.pack(MARK, 2, Verdict.ACCEPTED) + bytes(999), paxos_ray.WrongSecret, "not have"),
     ],
     ids=["http", "newer", "older", "impostor"],
 )

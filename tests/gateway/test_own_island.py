@@ -82,9 +82,8 @@ def test_a_worker_recognizes_the_gateway_that_served_its_predecessor(gateways, t
         programs.finish(source)
 
 
-@pytest.mark.parametrize("release", SERVED[-1:])
-def test_a_worker_recognizes_a_released_gateway(desks, gateways, tmp_path, release):
-    env = {**os.environ, "PYTHONPATH": python_path(unpacked(release))}
+def test_a_worker_recognizes_a_released_gateway(desks, gateways, tmp_path):
+    env = {**os.environ, "PYTHONPATH": python_path(unpacked(SERVED))}
     check_send(desks, place_of(gateways.start("--address", tmp_path / "state", env=env)), "ann")
 
 

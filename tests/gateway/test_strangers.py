@@ -174,8 +174,8 @@ def test_a_gateway_with_a_certificate_rejects_plaintext(contexts):
 
 def test_only_versions_before_the_window_are_rejected(local):
     with Peer(local.port) as older, Peer(local.port) as newer:
-        assert older.greet(version=0) is Verdict.OLD_VERSION
-        assert newer.greet(version=2) is Verdict.ACCEPTED
+        assert older.greet(version=1) is Verdict.OLD_VERSION
+        assert newer.greet(version=3) is Verdict.ACCEPTED
 
 
 def test_other_protocols_get_a_reception(local):

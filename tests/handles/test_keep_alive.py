@@ -11,7 +11,6 @@ import paxos_ray
 from paxos_ray import NotHeld, embed, testing
 from paxos_ray.handles import acquisition
 from paxos_ray.handles.grants import Grant
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import REGISTRY
 from tests.support.soon import SOON_S, until, waiting_watches
 
@@ -146,13 +145,6 @@ def test_a_revoked_holder_finds_out_from_its_renewal(embedded, caplog):
 def test_keep_alive_needs_a_lease(island, kind):
     with pytest.raises(paxos_ray.InvalidArgument, match="keep_alive needs lease_ms"):
         block_of(island, kind)
-
-
-def test_an_older_island_rejects_it_before_anything_is_requested(island, monkeypatch):
-    monkeypatch.setattr(Feature, "KEPT_LEASES", 1_000)
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        island.lock("x").acquire(lease_ms=5_000, keep_alive=True)
-    assert island.lock("x").ask() == (True, 1)
 
 
 @pytest.mark.parametrize("kind", ["queue", "rate_limiter"])

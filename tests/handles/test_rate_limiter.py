@@ -16,8 +16,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray import ConfiguredOtherwise, InvalidArguments, Rate, RateLimiter, TimedOut, testing
-from paxos_ray.client import feature_level
-from paxos_ray.client.client import Client
 from paxos_ray.core.position import Position
 from paxos_ray.transport import object_refs
 from tests.handles.scripted_island import Island
@@ -200,23 +198,6 @@ def test_a_grant_that_arrives_after_its_session_ended_is_not_used() -> None:
     )
     RateLimiter(island, "x").acquire()
     assert island.called[-1] == ("report", (2,))
-
-
-def test_a_first_call_outlasts_a_slow_failover(tokens: Any, monkeypatch: Any) -> None:
-    """A new process must first learn the island's level, and that check has its own timeout."""
-    locate = Client.locate
-    attempts: list[Client] = []
-
-    def locate_late(self: Client, *callbacks: Any) -> None:
-        attempts.append(self)
-        if len(attempts) > 2:
-            locate(self, *callbacks)
-
-    monkeypatch.setattr(feature_level, "ANSWER_TIMEOUT_S", 0.05)
-    monkeypatch.setattr(Client, "locate", locate_late)
-    monkeypatch.setattr(tokens.client, "level", 1)
-    tokens.acquire(4, timeout_s=SOON_S)
-    assert len(attempts) > 2 and tokens.available() == 6
 
 
 class Translator:

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos_ray import Island, Position, TimedOut, UpgradeNeeded
+from paxos_ray import Island, Position, TimedOut
 from paxos_ray.cli.exit_codes import CommandError
 from paxos_ray.cli.output import advice
 from paxos_ray.client.interfaces import NoAnswer
@@ -226,7 +226,6 @@ def test_a_timeout_lets_the_island_finish_the_upgrade(cluster):
     ("errors", "state"),
     [
         ([NoAnswer(), None, None], LevelState.KEPT_TEMPORARILY),
-        ([UpgradeNeeded("0.16")] * 3, LevelState.KEPT_TEMPORARILY),
         ([NoAnswer(), NoAnswer(), None], LevelState.UNCONFIRMED),
     ],
 )
@@ -284,7 +283,7 @@ def test_a_second_interrupt_does_not_end_the_attempt(cluster):
     [(OLD, OLD - 1, 0), (OLD, OLD, OLD), (OLDEST_SERVED, OLDEST_SERVED - 1, OLDEST_SERVED)],
 )
 def test_new_citizens_find_no_kept_level_below_the_islands(cluster, level, kept, seen):
-    """They would offer it, and a coordinator before 0.17 would reject them as too old."""
+    """They would offer it until they have the state."""
     cluster.level, cluster.values[KEY] = level, b"%d" % kept
     cluster.interrupt(error=TimedOut)
     assert cluster.values[KEY] == b"%d" % seen

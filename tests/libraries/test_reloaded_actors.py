@@ -10,7 +10,7 @@ import pytest
 
 import paxos_ray
 from paxos_ray import DurableDict, TooLarge, context, query, testing, workflow
-from tests.released.installed import unpacked
+from tests.released.installed import SERVED, unpacked
 from tests.support.logged_errors import python_path
 
 np = pytest.importorskip("numpy")
@@ -206,7 +206,7 @@ if sys.argv[1] == "step":
 """
 
 
-def test_release_0_17_loads_a_state_with_gradients(tmp_path):
+def test_the_previous_release_loads_a_state_with_gradients(tmp_path):
     """This release keeps the island's old level, and adds the first of two gradients."""
     (tmp_path / "program.py").write_text(PROGRAM)
 
@@ -215,11 +215,11 @@ def test_release_0_17_loads_a_state_with_gradients(tmp_path):
         variables = {**os.environ, "PYTHONPATH": path}
         return subprocess.check_output(command, cwd=tmp_path, env=variables, text=True, timeout=120)
 
-    old = str(unpacked("0.17.0"))
+    old = str(unpacked(SERVED))
     run(old, "create")
     run(python_path(), "keep")
     printed = run(old, "step")
-    assert printed == "0.17.0 Parameter(shape=(2,), dtype='float32') -2.0 kept\n"
+    assert printed == f"{SERVED} Parameter(shape=(2,), dtype='float32') -2.0 kept\n"
 
 
 # -- comparisons with a plain object --------------------------------------------------------------

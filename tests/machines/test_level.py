@@ -27,7 +27,7 @@ from paxos_ray.machines.errors import InvalidSnapshot
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.values.digest import run_steps
 from tests.released.evaluation import evaluate
-from tests.released.installed import OLDEST_SERVED_RELEASE, unpacked
+from tests.released.installed import SERVED, unpacked
 
 OLD_DIGEST = "164f3159f2a87c0367236351f474972f7fe160510457ffe332a8cce5b5ed7fa0"
 """The digest that release 0.1.0 computes after the entries of `Story`."""
@@ -219,6 +219,6 @@ def test_each_feature_has_a_known_level_that_is_a_plain_integer() -> None:
 
 
 @pytest.mark.slow
-def test_the_oldest_served_level_belongs_to_the_second_to_last_release() -> None:
-    level = evaluate(OLDEST_SERVED_RELEASE, "from paxos_ray.machines import LEVEL", "LEVEL")
+def test_the_oldest_served_level_belongs_to_the_last_release() -> None:
+    level = evaluate(SERVED, "from paxos_ray.machines import LEVEL", "LEVEL")
     assert level == OLDEST_SERVED

@@ -48,12 +48,10 @@ COMMITS = {
 }
 """The commit of each release, oldest first."""
 
-SERVED = [*COMMITS][-3:-1]
-"""The releases whose processes can run beside those of the present package."""
+SERVED = [*COMMITS][-1]
+"""The only release whose processes can run alongside those of the current package."""
 
-OLDEST_SERVED_RELEASE, NEWEST = SERVED
-
-BRIDGES = "0.14.0", "0.16.0"
+BRIDGES = "0.14.0", "0.16.0", "0.18.0"
 """The releases that a running island is renewed to, in order, before this one can renew it.
 
 The first is the last release that can renew an island of any earlier release. Each of the others

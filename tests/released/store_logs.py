@@ -59,7 +59,7 @@ from tests.machines.actors.methods.played import CODE, Group, Run, handled_by
 from tests.machines.conftest import ScriptedLog
 from tests.machines.shop import Shop
 from tests.released import store_outcomes
-from tests.released.installed import NEWEST, unpacked
+from tests.released.installed import SERVED, unpacked
 
 LEVELS = 20, 21, 22, 22, 22, 22
 """The level at which each log begins. Halfway through, it is raised to the highest."""
@@ -574,7 +574,7 @@ def main() -> None:
         player = Player(seed, level)
         player.play()
         logs.append([(entry.stamp, entry.body) for entry in player.shop.log.entries[1:]])
-    environment = os.environ | {"PYTHONPATH": str(unpacked(NEWEST))}
+    environment = os.environ | {"PYTHONPATH": str(unpacked(SERVED))}
     command = [sys.executable, "-P", store_outcomes.__file__]
     subprocess.run(command, input=pickle.dumps(logs), env=environment, check=True)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import OLDEST_SERVED_RELEASE, Packages, old_and_new
+from tests.released.installed import SERVED, Packages, old_and_new
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
@@ -14,7 +14,7 @@ PIDS = "sorted(each.pid for each in island.status().citizens)"
 
 
 def test_a_backup_has_the_large_values_and_stops_no_citizen(tmp_path: Path) -> None:
-    with old_and_new(Packages(tmp_path, OLDEST_SERVED_RELEASE)) as (old, new):
+    with old_and_new(Packages(tmp_path, SERVED)) as (old, new):
         old.ask("str(island := paxos_ray.launch('shop', 3, progress=False))")
         old.ask("island.large_map('models').put('v1', 'weights')")
         pids = old.ask(PIDS)

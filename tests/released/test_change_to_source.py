@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import OLDEST_SERVED_RELEASE, Packages, old_and_new
+from tests.released.installed import SERVED, Packages, old_and_new
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
@@ -74,7 +74,7 @@ WORKFLOWS = "pinned", "following"
 
 
 def test_a_running_group_changes_to_source(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, OLDEST_SERVED_RELEASE)
+    packages = Packages(tmp_path, SERVED)
     with old_and_new(packages) as (old, new):
         for client, fee in ((old, 10), (new, 20)):
             package = tmp_path / "checkouts" / str(fee) / "bank"

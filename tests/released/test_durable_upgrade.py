@@ -10,8 +10,8 @@ import pytest
 import paxos_ray
 from tests.released.installed import (
     CITIZENS,
-    OLDEST_SERVED_RELEASE,
     RENEW,
+    SERVED,
     Packages,
     Program,
     assert_replicas_agree,
@@ -32,7 +32,7 @@ ROUNDS_PER_STAGE = 5
 
 
 def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, OLDEST_SERVED_RELEASE)
+    packages = Packages(tmp_path, SERVED)
     storage = tmp_path / "storage"
     launch = f"str(island := paxos_ray.launch('shop', 3, storage={str(storage)!r}, progress=False))"
     with old_and_new(packages) as (old, new):
@@ -85,7 +85,7 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
 
 def test_an_old_host_takes_starts_and_resumes_the_runs_of_new_hosts(tmp_path: Path) -> None:
     """The island has the highest level, which the old host's release does not know."""
-    release = OLDEST_SERVED_RELEASE
+    release = SERVED
     packages = Packages(tmp_path, release)
     packages.upgrade()
     with old_and_new(packages) as (old, new):
@@ -118,10 +118,10 @@ def go_there_and_back(packages: Packages, old: Program) -> None:
     packages.install_beside()
     old.ask("str(island.scale(5, progress=False))")
     old.ask(f"str(island.scale(3, leaving={leaving}, progress=False))")
-    assert releases_of_citizens(old) == {OLDEST_SERVED_RELEASE, paxos_ray.__version__}
+    assert releases_of_citizens(old) == {SERVED, paxos_ray.__version__}
     packages.remove_beside()
     old.ask(RENEW)
-    assert releases_of_citizens(old) == {OLDEST_SERVED_RELEASE}
+    assert releases_of_citizens(old) == {SERVED}
 
 
 def await_rounds(client: Program) -> None:

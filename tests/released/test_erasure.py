@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.installed import OLDEST_SERVED_RELEASE, Packages, old_and_new
+from tests.released.installed import SERVED, Packages, old_and_new
 from tests.support.soon import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
@@ -15,7 +15,7 @@ CUSTOMERS = Path(__file__).with_name("erased_customers.py")
 
 
 def test_a_running_step_cannot_bring_its_actor_back(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, OLDEST_SERVED_RELEASE)
+    packages = Packages(tmp_path, SERVED)
     packages.upgrade()
     with old_and_new(packages) as (old, new):
         new.ask("str(island := paxos_ray.launch('shop', 1, progress=False))")
@@ -37,8 +37,8 @@ def test_a_running_step_cannot_bring_its_actor_back(tmp_path: Path) -> None:
 
         assert erase_during_step("ann", detached=True, idempotency_keys=False) == ["rejected"] * 2
         pid, _ = new.ask("customers['clerk'].host()")
-        packages.install_beside(OLDEST_SERVED_RELEASE)
+        packages.install_beside(SERVED)
         new.ask(f"os.kill({pid}, 9)")
-        until(lambda: OLDEST_SERVED_RELEASE in new.ask("customers['clerk'].host()"))
+        until(lambda: SERVED in new.ask("customers['clerk'].host()"))
         assert "stored" not in erase_during_step("bob")
         assert new.ask("[list(customers), len(customers.runs())]") == [["clerk"], 0]

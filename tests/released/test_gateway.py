@@ -7,8 +7,6 @@ import asyncio
 import json
 import pickle
 import socket
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -25,18 +23,9 @@ from paxos_ray.lines.gateway_protocol import OLDEST_VERSION, RECEPTION, VERSION
 from paxos_ray.wire.addresses import Endpoint
 from paxos_ray.wire.signing import NO_SECRET
 from tests.gateway.peers import CREDENTIALS, Peer, local_gateway
-from tests.released.installed import unpacked
 from tests.support.soon import SOON_S, until
 
 HERE = Path(__file__).parent
-
-PARSE_WELCOME = """
-import pickle, sys
-from paxos_ray.embedding.gateway_calls import GatewayWelcome
-
-welcome = GatewayWelcome.parse(pickle.load(sys.stdin.buffer))
-print(welcome.root, hasattr(welcome, "ray_session"))
-"""
 
 
 @pytest.fixture(params=range(OLDEST_VERSION, VERSION + 1))
@@ -96,13 +85,6 @@ def welcome_on_ray():
 def test_the_recorded_welcome_names_its_ray_cluster():
     welcome = GatewayWelcome.parse(pickle.loads(welcome_on_ray()))
     assert welcome.ray_session == "session_2027-01-01_00-00-00_000000_17"
-
-
-@pytest.mark.slow
-def test_an_earlier_client_ignores_the_ray_cluster():
-    command = [sys.executable, "-c", PARSE_WELCOME]
-    output = subprocess.check_output(command, input=welcome_on_ray(), cwd=unpacked("0.17.0"))
-    assert output == b"root False\n"
 
 
 def test_a_pickled_handle_loads(paxos_island):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from tests.released.installed import SERVED, unpacked, version_of
+from tests.released.installed import SERVED, unpacked
 from tests.remote_clients.orders import Order
 from tests.remote_clients.shop import Shop
 from tests.support.gateways import SECRET, Gateway, Gateways
@@ -19,7 +19,6 @@ from tests.support.soon import SOON_S
 pytestmark = pytest.mark.slow
 
 NEW = paxos_ray.__version__
-WITH_GATEWAYS = [release for release in SERVED if version_of(Path(release)) >= (0, 17)]
 
 WORKER = """
     island = paxos_ray.embed("shop", storage="state", storage_sync=False)
@@ -111,32 +110,28 @@ def use_worker(folder: Path, gateways: Gateways, client: str, gateway: str, work
         use_island(shop, gateways, folder / "state", client, gateway)
 
 
-@pytest.mark.parametrize("old", WITH_GATEWAYS)
-def test_a_released_client_uses_this_gateway(tmp_path: Path, gateways: Gateways, old: str) -> None:
-    use_worker(tmp_path, gateways, client=old, gateway=NEW, worker=NEW)
+def test_a_released_client_uses_this_gateway(tmp_path: Path, gateways: Gateways) -> None:
+    use_worker(tmp_path, gateways, client=SERVED, gateway=NEW, worker=NEW)
 
 
-@pytest.mark.parametrize("old", WITH_GATEWAYS)
-def test_this_client_uses_a_released_gateway(tmp_path: Path, gateways: Gateways, old: str) -> None:
-    use_worker(tmp_path, gateways, client=NEW, gateway=old, worker=old)
+def test_this_client_uses_a_released_gateway(tmp_path: Path, gateways: Gateways) -> None:
+    use_worker(tmp_path, gateways, client=NEW, gateway=SERVED, worker=SERVED)
 
 
-@pytest.mark.parametrize("old", WITH_GATEWAYS)
 @pytest.mark.parametrize("older", ["gateway", "worker"])
-def test_other_mixes_of_releases(tmp_path: Path, gateways: Gateways, older: str, old: str) -> None:
-    releases = {"client": NEW, "gateway": NEW, "worker": NEW, older: old}
+def test_other_mixes_of_releases(tmp_path: Path, gateways: Gateways, older: str) -> None:
+    releases = {"client": NEW, "gateway": NEW, "worker": NEW, older: SERVED}
     use_worker(tmp_path, gateways, **releases)
 
 
 @pytest.mark.ray
-@pytest.mark.parametrize("old", WITH_GATEWAYS)
 def test_a_released_gateway_serves_an_island_on_ray(
-    tmp_path: Path, gateways: Gateways, cluster: str, old: str
+    tmp_path: Path, gateways: Gateways, cluster: str
 ) -> None:
     island = paxos_ray.launch("shop", 3, secret=SECRET)
     try:
         island.actors("orders", Order)
         with Shop(tmp_path) as shop:
-            use_island(shop, gateways, cluster, client=old, gateway=old)
+            use_island(shop, gateways, cluster, client=SERVED, gateway=SERVED)
     finally:
         island.shutdown()

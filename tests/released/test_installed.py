@@ -19,7 +19,7 @@ def test_each_release_with_files_has_a_commit() -> None:
 
 
 def test_the_last_bridge_is_served() -> None:
-    assert BRIDGES[-1] in SERVED
+    assert BRIDGES[-1] == SERVED
 
 
 @pytest.mark.slow

@@ -6,8 +6,6 @@ import pytest
 
 from paxos_ray.storage.file import decode_options
 from paxos_ray.transport.ray_internals import KeptLevel, store_kept_level, stored_kept_level
-from tests.released.installed import unpacked
-from tests.support.forked_program import run_program
 
 TEMPORARY = Path(__file__).with_name("kept-level-2") / "value"
 
@@ -35,15 +33,3 @@ def test_a_temporary_level_keeps_its_format(monkeypatch: pytest.MonkeyPatch) -> 
     store_kept_level("rome", kept)
     assert stored == {b"paxos_ray:kept-level-1:rome": TEMPORARY.read_bytes()}
     assert stored_kept_level("rome") == kept
-
-
-@pytest.mark.slow
-def test_release_0_17_reads_a_temporary_level() -> None:
-    program = f"""
-import ray.experimental.internal_kv as kv
-from paxos_ray.transport.ray_internals import stored_kept_level
-kv._internal_kv_get = lambda key: {TEMPORARY.read_bytes()!r}
-print(stored_kept_level("rome"))
-"""
-    ran = run_program(program, package=unpacked("0.17.0"))
-    assert ran.stdout == b"21\n", ran.stderr.decode()

@@ -20,6 +20,7 @@ STILL_NEEDED = {
     # A citizen replays a stored log, and serves it, before the island's level is raised.
     ("citizen/archiver.py", "ARCHIVE_PARTS"),
     ("citizen/changed_rows.py", "STATE_FILE"),
+    ("citizen/clock.py", "RECORDED_RESTARTS"),
     ("citizen/digests.py", "PAGED_STATE"),
     ("citizen/scrubbing/earlier_releases.py", "ERASURE"),
     ("citizen/scrubbing/earlier_releases.py", "SCRUB"),
@@ -27,6 +28,7 @@ STILL_NEEDED = {
     # Stored requests have digests of this level.
     ("durable/workflows/client/asking.py", "REPLIES"),
     # A replicated method that uses a handle must fail on replay as it did originally.
+    ("durable/actors.py", "CREATED_ACTORS"),
     ("handles/methods.py", "DURABLE_ACTORS"),
     # A shutdown is a way to upgrade from any release.
     ("island/shutdown.py", "PAUSE_WRITES"),

@@ -1,4 +1,4 @@
-"""Citizens with a served release and with this one form one island, and install each other's
+"""Citizens with the served release and with this one form one island, and install each other's
 snapshots."""
 
 from __future__ import annotations
@@ -24,9 +24,8 @@ DIGESTS = "[each.digest for each in island.settled(LIMIT_S).citizens]"
 REPLACE = "os.kill(island.status().citizens[-1].pid, 9)"
 
 
-@pytest.mark.parametrize("version", SERVED)
-def test_citizens_of_both_releases_reach_the_same_state(version: str, tmp_path: Path) -> None:
-    packages = Packages(tmp_path, version)
+def test_citizens_of_both_releases_reach_the_same_state(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, SERVED)
     with cluster(packages) as start_client:
         old = start_client(packages.old)
 

@@ -20,7 +20,7 @@ from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.released_names import NAMES
 from tests.released.evaluation import evaluate, run_here
-from tests.released.installed import COMMITS, OLDEST_SERVED_RELEASE, SERVED
+from tests.released.installed import COMMITS, SERVED
 
 pytestmark = pytest.mark.slow
 
@@ -95,12 +95,11 @@ def test_public_classes_that_an_earlier_release_pickled_are_found(version: str) 
     assert [name for name, cls in classes.items() if cls is not present[name]] == []
 
 
-@pytest.mark.parametrize("version", SERVED)
-def test_an_earlier_release_finds_the_classes_that_it_knows(version: str) -> None:
+def test_an_earlier_release_finds_the_classes_that_it_knows() -> None:
     classes = run_here(PUBLIC)["public"](type, "paxos_ray")
     pickles = {name: pickle.dumps(cls) for name, cls in classes.items()}
     check = "{n: pickle.loads(argument[n]) is cls for n, cls in public(type, 'paxos_ray').items()}"
-    found = evaluate(version, PUBLIC, check, pickles)
+    found = evaluate(SERVED, PUBLIC, check, pickles)
     assert found["paxos_ray", "TimedOut"]
     assert all(found.values())
 
@@ -146,18 +145,25 @@ def test_a_host_and_a_detached_step_of_different_releases_find_the_class_of_the_
 
 def test_a_host_of_an_earlier_release_loads_the_step_of_a_new_class() -> None:
     step = paxos_ray.step.options(attempts=3)
-    assert evaluate(OLDEST_SERVED_RELEASE, "", "argument._options.attempts", step) == 3
+    assert evaluate(SERVED, "", "argument._options.attempts", step) == 3
     assert pickle.loads(pickle.dumps(step.options(grace_s=1)))._options.grace_s == 1
 
 
-@pytest.mark.parametrize("workflow", [USER_WORKFLOW, STORED_JOBS], ids=["contexts", "jobs"])
-def test_a_workflow_has_the_fingerprint_that_it_had(workflow: str) -> None:
+@pytest.mark.parametrize(
+    ("workflow", "release", "module"),
+    [
+        (USER_WORKFLOW, BEFORE_THE_MOVE_OF_DURABLE, "deployment"),
+        # Before 0.18, the fingerprint of its attrs class varied by process on Python 3.14.
+        (STORED_JOBS, "0.18.0", "code.deployment"),
+    ],
+    ids=["contexts", "jobs"],
+)
+def test_a_workflow_has_the_fingerprint_that_it_had(
+    workflow: str, release: str, module: str
+) -> None:
     """Otherwise deploying an unchanged class would replace its hosts."""
-    if workflow is STORED_JOBS and sys.version_info >= (3, 14):
-        pytest.skip("the fingerprint of its attrs class varied by process before 0.18")
-    fingerprint_of_job = "describe_code(Job, (), {})['fingerprint']"
-    source = f"{workflow}\nfrom paxos_ray.durable.deployment import describe_code"
-    before = evaluate(BEFORE_THE_MOVE_OF_DURABLE, source, fingerprint_of_job)
+    source = f"{workflow}\nfrom paxos_ray.durable.{module} import describe_code"
+    before = evaluate(release, source, "describe_code(Job, (), {})['fingerprint']")
     assert describe_code(run_here(workflow)["Job"], (), {})["fingerprint"] == before
 
 

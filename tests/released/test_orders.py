@@ -12,7 +12,7 @@ import pytest
 
 from paxos_ray.machines import LEVEL
 from paxos_ray.machines.level import OLDEST_SERVED
-from tests.released.installed import OLDEST_SERVED_RELEASE, Packages, Program, old_and_new
+from tests.released.installed import SERVED, Packages, Program, old_and_new
 from tests.released.orders import KEEP_FAILED_RUNS_S
 from tests.support.soon import until
 
@@ -85,7 +85,7 @@ def begin_runs(shop: Shop) -> None:
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     """The runs started with code that charges euros. The current code charges cents."""
     folder = tmp_path_factory.mktemp("orders")
-    packages = Packages(folder, OLDEST_SERVED_RELEASE)
+    packages = Packages(folder, SERVED)
     with old_and_new(packages) as (old, new):
         shop = Shop(old, new, folder)
         for client in (old, new):

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import paxos_ray
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.installed import SERVED, Failed, Packages, old_and_new, release_of
+from tests.released.old_python import has_old_code
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import until
 
@@ -33,7 +33,6 @@ TWICE = ["lost", "completed"]
 PAYMENTS = 5  # one for each run of `train`, and one for the child
 
 
-@pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("stored", sorted(HERE.glob("*/pipelines")), ids=lambda p: p.parent.name)
 def test_stored_runs_continue(stored: Path, name: str, tmp_path: Path) -> None:
@@ -45,6 +44,8 @@ def test_stored_runs_continue(stored: Path, name: str, tmp_path: Path) -> None:
     assert group.run("queued", "open").status().state == "queued"
 
     with shop_module(stored.parent, "pipelines") as shop:
+        if has_old_code(stored.parent):
+            island.actors("pipelines", shop.Pipeline)
         results, attempts = shop.finish(island)
     assert results == RESULTS
     assert attempts["detached"] == attempts["in_host"] == [ONCE, TWICE]
@@ -59,10 +60,9 @@ def test_stored_runs_continue(stored: Path, name: str, tmp_path: Path) -> None:
     until(lambda: group.inspect("clock").timers[0].due.timestamp() > time.time())
 
 
-@pytest.mark.parametrize("version", SERVED, ids=["oldest", "newest"])
-def test_runs_continue_through_a_live_upgrade(version: str, tmp_path: Path) -> None:
-    packages = Packages(tmp_path, version)
-    program = HERE / version / "classes" / "pipelines.py"
+def test_runs_continue_through_a_live_upgrade(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, SERVED)
+    program = HERE / SERVED / "classes" / "pipelines.py"
     with old_and_new(packages) as (old, new):
         for client in (old, new):
             client.ask(f"globals().update(runpy.run_path({str(program)!r}))")

@@ -14,7 +14,6 @@ from paxos_ray.machines import LEVEL
 from paxos_ray.machines.level import OLDEST_SERVED
 from tests.released.installed import (
     CITIZENS,
-    NEWEST,
     RENEW,
     SERVED,
     Failed,
@@ -32,9 +31,7 @@ from tests.support.soon import until
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 HERE = Path(__file__).parent
-OLD, NEW = NEWEST, paxos_ray.__version__
-OLD_LEVEL = LEVEL - 1
-LEVEL_OF = dict(zip(SERVED, (OLDEST_SERVED, OLD_LEVEL), strict=True))
+NEW = paxos_ray.__version__
 ATTACH = "str(island := paxos_ray.attach('shop'))"
 LEVEL_IN_USE = "[island.counter('sold').value(), island._client.level][1]"
 STATUS_LEVEL = "[(status := island.status()).level, status.keeps_level]"
@@ -85,10 +82,10 @@ def restart_coordinator(client: Program, release: str) -> None:
     assert release_of(client, "coordinator") == release
 
 
-def assert_kept(old: Program, new: Program, level: int = OLD_LEVEL) -> None:
-    assert old.ask(OFFERED_LEVELS) == [level] * 3
-    assert new.ask(LEVEL_IN_USE) == level
-    assert new.ask(STATUS_LEVEL) == [level, True]
+def assert_kept(old: Program, new: Program) -> None:
+    assert old.ask(OFFERED_LEVELS) == [OLDEST_SERVED] * 3
+    assert new.ask(LEVEL_IN_USE) == OLDEST_SERVED
+    assert new.ask(STATUS_LEVEL) == [OLDEST_SERVED, True]
 
 
 def histories(client: Program) -> Any:
@@ -98,12 +95,10 @@ def histories(client: Program) -> Any:
     return client.ask(f"[accounts[key].history() for key in range({ACCOUNTS})]")
 
 
-@pytest.mark.parametrize("version", SERVED)
 def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
-    tmp_path: Path, version: str
+    tmp_path: Path,
 ) -> None:
-    packages = Packages(tmp_path, version)
-    level = LEVEL_OF[version]
+    packages = Packages(tmp_path, SERVED)
     places = {name: str(tmp_path / name) for name in ("storage", "archive")}
     backup = str(tmp_path / "shop.backup")
     with old_and_new(packages) as (old, new):
@@ -117,26 +112,23 @@ def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
 
         packages.install_beside()
         code, out, _ = run_command(new, "renew shop --keep-level")
-        assert code == 0 and f"feature level {level}, kept until" in out
+        assert code == 0 and f"feature level {OLDEST_SERVED}, kept until" in out
         releases = "[host.release for host in island.status().actors[0].hosts]"
         until(lambda: new.ask(releases) == [NEW])
         assert releases_of_citizens(new) == {NEW}
-        assert_kept(old, new, level)
+        assert_kept(old, new)
         restart_coordinator(new, NEW)
-        assert_kept(old, new, level)
+        assert_kept(old, new)
         new.ask("fill_albums(island)")
 
         # A coordinator on the old release replaces every citizen that was told about the level.
         packages.remove_beside()
-        restart_coordinator(new, version)
+        restart_coordinator(new, SERVED)
         packages.install_beside()
-        assert_kept(old, new, level)
-        until(lambda: new.ask("island.status().coordinator.release") == version)
-        if version == "0.16.0":
-            with pytest.raises(Failed, match="lacks the request RaiseLevel"):
-                new.ask("island.raise_level()")
+        assert_kept(old, new)
+        until(lambda: new.ask("island.status().coordinator.release") == SERVED)
         old.ask(RENEW)
-        assert_kept(old, new, level)
+        assert_kept(old, new)
 
         rounds = len(old.ask("paying.stop()"))
         counted = [value for client in (old, new) for value in client.ask("counting.stop()")]
@@ -157,7 +149,7 @@ def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
             launch(launcher, **places)
             other.ask(ATTACH)
             assert releases_of_citizens(new) == {NEW}
-            assert_kept(old, new, level)
+            assert_kept(old, new)
             launcher.ask("island.shutdown()")
 
         packages.remove_beside()
@@ -166,13 +158,13 @@ def test_a_kept_level_survives_restarts_and_the_old_release_reads_everything(
             check_contents(old)
             old.ask("island.shutdown()")
         launch(old, **places)
-        assert releases_of_citizens(old) == {version}
+        assert releases_of_citizens(old) == {SERVED}
         check_contents(old)
         assert_replicas_agree(old)
 
 
 def test_a_running_island_is_rolled_back_until_its_level_is_raised(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, OLD)
+    packages = Packages(tmp_path, SERVED)
     with old_and_new(packages) as (old, new):
         launch_and_install(packages, old, new)
         old.ask("str(counting := Counting(island.counter('sold')))")
@@ -180,7 +172,7 @@ def test_a_running_island_is_rolled_back_until_its_level_is_raised(tmp_path: Pat
         assert_kept(old, new)
         packages.remove_beside()
         assert run_command(old, "renew shop")[0] == 0
-        assert releases_of_citizens(old) == {OLD} == {release_of(old, "coordinator")}
+        assert releases_of_citizens(old) == {SERVED} == {release_of(old, "coordinator")}
 
         packages.install_beside()
         new.ask(RENEW)
@@ -193,11 +185,8 @@ def test_a_running_island_is_rolled_back_until_its_level_is_raised(tmp_path: Pat
         assert sorted(counted) == list(range(1, new.ask("island.counter('sold').value()") + 1))
 
 
-@pytest.mark.parametrize("version", SERVED)
-def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(
-    tmp_path: Path, version: str
-) -> None:
-    packages = Packages(tmp_path, version)
+def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, SERVED)
     packages.install_beside()
     with old_and_new(packages) as (old, new):
         launch(old)
@@ -210,7 +199,7 @@ def test_a_rollback_after_the_level_has_risen_fails_and_names_the_backup(
         status = json.loads(run_command(new, "status shop --json")[1])
         assert status["health"] == "degraded" and "is too old" in status["health_reason"]
 
-        restart_coordinator(new, version)
+        restart_coordinator(new, SERVED)
         with pytest.raises(Failed, match="restore a backup from before the upgrade") as failed:
             new.ask(RENEW)
         assert failed.value.types[0] == "UpgradeNeeded"
@@ -232,26 +221,23 @@ def interrupt_renewal(client: Program) -> str:
     return err
 
 
-@pytest.mark.parametrize("version", SERVED)
-def test_an_interrupted_upgrade_keeps_its_level_until_a_renewal_completes(
-    tmp_path: Path, version: str
-) -> None:
-    packages = Packages(tmp_path, version)
+def test_an_interrupted_upgrade_keeps_its_level_until_a_renewal_completes(tmp_path: Path) -> None:
+    packages = Packages(tmp_path, SERVED)
     with old_and_new(packages) as (old, new):
         launch_and_install(packages, old, new)
-        level, before = LEVEL_OF[version], {*new.ask(CITIZENS)}
+        before = {*new.ask(CITIZENS)}
         err = interrupt_renewal(new)
         until(lambda: before.isdisjoint(new.ask(CITIZENS)) and new.ask("island.status().shaped"))
-        assert releases_of_citizens(new) == {NEW} and release_of(new, "coordinator") == version
-        assert min(old.ask(OFFERED_LEVELS)) == level
-        assert new.ask(LEVEL_IN_USE) == level
-        assert f"Feature level {level} is kept until a renewal completes" in err
+        assert releases_of_citizens(new) == {NEW} and release_of(new, "coordinator") == SERVED
+        assert min(old.ask(OFFERED_LEVELS)) == OLDEST_SERVED
+        assert new.ask(LEVEL_IN_USE) == OLDEST_SERVED
+        assert f"Feature level {OLDEST_SERVED} is kept until a renewal completes" in err
         assert "kept by an interrupted renewal" in run_command(new, "status shop")[1]
 
         # The earlier release rolls the island back, but the level is still kept afterward.
         packages.remove_beside()
         old.ask(RENEW)
-        assert releases_of_citizens(old) == {version}
+        assert releases_of_citizens(old) == {SERVED}
 
         packages.install_beside()
         code, out, _ = run_command(new, "renew shop")
@@ -260,7 +246,7 @@ def test_an_interrupted_upgrade_keeps_its_level_until_a_renewal_completes(
 
 
 def test_an_interrupted_upgrade_is_stopped_and_can_keep_its_level_for_good(tmp_path: Path) -> None:
-    packages = Packages(tmp_path, OLD)
+    packages = Packages(tmp_path, SERVED)
     with old_and_new(packages) as (old, new):
         launch_and_install(packages, old, new)
         before = {*new.ask(CITIZENS)}
@@ -270,9 +256,9 @@ def test_an_interrupted_upgrade_is_stopped_and_can_keep_its_level_for_good(tmp_p
         remaining = before & {*new.ask(CITIZENS)}
         assert remaining and len(new.ask(CITIZENS)) == 3
         assert not new.ask("island.stop_renewal()")
-        assert new.ask(STATUS_LEVEL) == [OLD_LEVEL, True]
+        assert new.ask(STATUS_LEVEL) == [OLDEST_SERVED, True]
 
-        # The earlier release knows only one way to keep a level, and its request must win.
+        # A request from the earlier release makes the kept level permanent.
         old.ask("str(island.renew(keep_level=True, timeout_s=LIMIT_S))")
         code, _, err = run_command(new, "renew shop")
         assert code == 0 and "paxos-ray raise-level shop" in err
@@ -281,7 +267,7 @@ def test_an_interrupted_upgrade_is_stopped_and_can_keep_its_level_for_good(tmp_p
 
 def test_a_renewal_names_a_node_on_the_old_release(tmp_path: Path) -> None:
     """The only node has the new release just long enough to start one citizen."""
-    packages = Packages(tmp_path, OLD)
+    packages = Packages(tmp_path, SERVED)
     with old_and_new(packages) as (old, new):
         launch_and_install(packages, old, new)
         before = {*new.ask(CITIZENS)}
@@ -291,15 +277,15 @@ def test_a_renewal_names_a_node_on_the_old_release(tmp_path: Path) -> None:
         code, out, err = finish_command(new)
         status = json.loads(out)
         address = status["citizens"][0]["address"]
-        assert code == 0 and f"mixed releases: paxos_ray {OLD} runs on {address} (" in err
+        assert code == 0 and f"mixed releases: paxos_ray {SERVED} runs on {address} (" in err
         assert "the coordinator" in err
-        assert (status["health"], status["level"]) == ("degraded", OLD_LEVEL)
-        assert {citizen["release"] for citizen in status["citizens"]} == {OLD, NEW}
+        assert (status["health"], status["level"]) == ("degraded", OLDEST_SERVED)
+        assert {citizen["release"] for citizen in status["citizens"]} == {SERVED, NEW}
         assert not any("is complete" in event["text"] for event in status["events"])
 
         packages.install_beside()
         restart_coordinator(new, NEW)
-        with pytest.raises(Failed, match=f"runs {OLD} on the node {address}"):
+        with pytest.raises(Failed, match=f"runs {SERVED} on the node {address}"):
             new.ask("island.raise_level()")
         new.ask(RENEW)
         assert new.ask(STATUS_LEVEL) == [LEVEL, False], "by default, the level rises"

@@ -93,8 +93,6 @@ def test_an_island_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
             old = renew_to(bridge, packages, start_client)
         for name, made in HANDLES.items():
             old.ask(f"str({name} := {made})")
-        # An idle watch on 0.16 raises `EventsGone` if no poll ends during a quick renewal.
-        old.ask("exec('import paxos_ray.client.streams.event_reader as r; r.LONG_POLL_S = 0.1')")
         old.ask("str(watch := inventory.watch('rope'))")
         assert {call: old.ask(call) for call in BEFORE} == BEFORE
         things = old.ask(f"pickled({{name: globals()[name] for name in {list(HANDLES)}}})")
@@ -138,7 +136,7 @@ def test_an_island_of_the_first_release_is_upgraded(tmp_path: Path) -> None:
         until(lambda: has_deputy(first))
         packages.install_beside(BRIDGES[0])
         first.ask(RENEW)
-        with pytest.raises(Failed, match=r"through 0\.16"):
+        with pytest.raises(Failed, match=r"through 0\.18"):
             new.ask(increment)
         for bridge in BRIDGES[1:]:
             renew_to(bridge, packages, start_client)

@@ -14,8 +14,8 @@ from tests.released.installed import (
     BRIDGES,
     CITIZENS,
     COMMITS,
-    NEWEST,
     RENEW,
+    SERVED,
     Failed,
     Packages,
     Program,
@@ -31,9 +31,9 @@ from tests.support.soon import until
 pytestmark = [pytest.mark.slow, pytest.mark.ray]
 
 HERE = Path(__file__).parent
-TOO_OLD = [*COMMITS][-3]
+TOO_OLD = [*COMMITS][-2]
 REFUSAL = (
-    r"has citizens of paxos_ray 0\.15 or earlier .* through 0\.16.* 0\.14 first.*shutdown.* backup"
+    r"has citizens of paxos_ray 0\.17 or earlier .* through 0\.18.* 0\.16 first.*shutdown.* backup"
 )
 ATTACH = "(island := paxos_ray.attach('shop'))"
 HAS_STATE_FILES = "all(not c.conversion and c.state_file_bytes for c in island.status().citizens)"
@@ -89,10 +89,10 @@ def test_it_is_rejected_and_upgraded_by_a_shutdown_or_a_backup(tmp_path: Path) -
         for call in REFUSED_CALLS:
             assert_refused(new, f"{ATTACH}.{call}")
         code, message = new.ask(COMMAND.format("renew shop"))
-        assert (code, "through 0.16" in message) == (4, True), message
+        assert (code, "through 0.18" in message) == (4, True), message
         code, message = new.ask(COMMAND.format("status shop"))
         assert (code, message.partition(":")[0]) == (0, "degraded"), message
-        assert "through 0.16" in message
+        assert "through 0.18" in message
         assert new.ask(f"len({ATTACH}.status().citizens)") == 3
         assert old.ask(CITIZENS) == citizens
         assert old.ask("sorted(island.objects())") == ["albums"]
@@ -132,7 +132,7 @@ def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> 
         old.ask("os.kill(island.status().coordinator.pid, 9)")
         until(lambda: release_of(new, "coordinator") == paxos_ray.__version__)
         events = "paxos_ray.attach('shop').events()"
-        until(lambda: new.ask(f"any('through 0.16' in each.text for each in {events})"))
+        until(lambda: new.ask(f"any('through 0.18' in each.text for each in {events})"))
         assert_refused(new, f"{ATTACH}.counter('sold').increment()")
         counted = old.ask("counting.stop()")
         assert sorted(counted) == list(range(1, old.ask("sold.value()") + 1))
@@ -146,9 +146,9 @@ def test_processes_that_restart_with_this_release_do_no_harm(tmp_path: Path) -> 
 def test_a_level_that_is_kept_for_a_rollback_to_it_must_be_raised_first(tmp_path: Path) -> None:
     packages = Packages(tmp_path, TOO_OLD)
     with cluster(packages) as start_client:
-        old, between, new = map(start_client, (packages.old, packages.of(NEWEST), packages.new))
+        old, between, new = map(start_client, (packages.old, packages.of(SERVED), packages.new))
         old.ask("str(paxos_ray.launch('shop', 3, progress=False).counter('sold').increment())")
-        packages.install_beside(NEWEST)
+        packages.install_beside(SERVED)
         between.ask(f"str({ATTACH}.renew(keep_level=True, timeout_s=LIMIT_S))")
 
         packages.install_beside()

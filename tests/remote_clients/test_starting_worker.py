@@ -1,7 +1,6 @@
 """A worker that has called `embed`, but has not deployed a group yet."""
 
 import asyncio
-import os
 import re
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +11,6 @@ import pytest
 import paxos_ray
 from paxos_ray import NoQuorum, TimedOut
 from paxos_ray.client.flow_control import FlowControl
-from tests.released.installed import unpacked
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -163,36 +161,3 @@ def test_a_command_says_that_the_worker_is_starting(shop):
     line = "actors delete shop orders ann --timeout 2 --address state"
     assert shop.start("-m", "paxos_ray.cli", *line.split()).wait(SOON_S)
     assert STARTING in re.sub(r"\s+", " ", shop.output)
-
-
-def with_old_release():
-    return {**os.environ, "PYTHONPATH": str(unpacked("0.16.0"))}
-
-
-@pytest.mark.folder_only
-def test_a_client_waits_for_a_worker_of_the_previous_release(shop, monkeypatch):
-    # This worker delays probes too, so it would count as unresponsive within the usual `SILENCE_S`.
-    monkeypatch.setattr("paxos_ray.remote_clients.group_stages.SILENCE_S", SOON_S)
-    start_stuck_worker(shop, first="note(paxos_ray.__version__)", env=with_old_release())
-    assert "0.16.0" in shop.notes
-    order = shop.attach().actors("orders")["ann"]
-    pending = order.add.remote()
-    with pytest.raises(TimedOut, match=STARTING):
-        order.add(timeout_s=0.1)
-    (shop.folder / "continue").touch()
-    assert pending.result(SOON_S) == 1
-
-
-@pytest.mark.folder_only
-def test_a_client_of_the_previous_release_waits_for_the_worker(shop):
-    start_stuck_worker(shop)
-    source = """
-        assert paxos_ray.__version__ == "0.16.0"
-        island = paxos_ray.attach("shop", storage="state")
-        island.objects()
-        pending = island.actors("orders")["ann"].add.remote()
-        time.sleep(0.5)
-        open("continue", "w").close()
-        assert pending.result() == 1
-    """
-    assert shop.run(source, env=with_old_release()).wait(SOON_S) == 0, shop.output

@@ -22,7 +22,6 @@ from paxos_ray.transport.hosts import RayHosts, RelayedHosts
 from paxos_ray.transport.line_rpc import ASK_HOST, line_methods
 from paxos_ray.transport.peer import Peer, try_connect
 from paxos_ray.transport.rpc import pack_answer
-from paxos_ray.wire.requests import unknown_request_error
 from paxos_ray.wire.signing import NO_SECRET
 from tests.support.soon import SOON_S, until_async
 
@@ -272,24 +271,6 @@ def test_without_a_detour_waiting_calls_move_to_a_new_line(play):
         scene.is_linked = True
         assert await waiting == "the line"
 
-    play(scenario, forwards=False)
-
-
-def test_citizens_that_cannot_probe_are_replaced_by_a_live_coordinator(play, warnings, monkeypatch):
-    async def scenario(scene):
-        scene.verdict = unknown_request_error("ProbeProcess")
-        await scene.block()
-        await scene.retries_until(lambda: scene.witnessed > 2)
-        assert not warnings(), "the coordinator has not had time to replace the host"
-        monkeypatch.setattr(detours, "REPLACED_WITHIN_S", 0.0)
-        alive = scene.coordinator.alive.remote
-        alive.side_effect = ActorUnavailableError("lost with the host", None)
-        await scene.retries_until(lambda: alive.call_count > 2)
-        assert not warnings()
-        alive.side_effect = None
-        await scene.retries_until(warnings)
-
-    monkeypatch.setattr(detours, "REPLACED_WITHIN_S", 10 * SOON_S)
     play(scenario, forwards=False)
 
 

@@ -9,7 +9,6 @@ from paxos_ray.client.interfaces import NoAnswer, ProcessEnded, ProcessLost
 from paxos_ray.transport import node_probes
 from paxos_ray.transport.queries import Query
 from paxos_ray.wire import calls
-from paxos_ray.wire.errors import UpgradeNeeded
 from paxos_ray.wire.requests import REQUEST, AskDeputy, ReadSamples
 from tests.support.soon import SOON_S
 
@@ -40,7 +39,7 @@ def test_an_acting_deputy_responds(failure):
     failover.deputy.request.assert_called_once_with(asked)
 
 
-@pytest.mark.parametrize("outcome", [None, SILENT, UpgradeNeeded("old"), ProcessEnded("gone")])
+@pytest.mark.parametrize("outcome", [None, SILENT, ProcessEnded("gone")])
 def test_a_deputy_without_a_response_does_not_hide_the_coordinators_response(outcome):
     failover = relays([SILENT, SILENT, "report"], [outcome, outcome])
     assert Query(failover, SURVEY).wait(SOON_S) == "report"

@@ -17,7 +17,7 @@ from paxos_ray.wire import calls, requests
 from paxos_ray.wire.calls import METHODS, Call, Receiver, Routes
 
 RELEASED = """
-    adopt alive autoscale await_class citizens exchange extract found has_value holders keep_piece
+    adopt alive autoscale citizens exchange extract found has_value holders keep_piece
     look note_waits open progress read read_piece renew request roster start_hosts supervise survey
     voters want watch write
 """.split()  # noqa: SIM905

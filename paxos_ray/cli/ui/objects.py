@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, NamedTuple
 
-from paxos_ray import UnknownMethod
 from paxos_ray.cli.ui import texts
 from paxos_ray.cli.ui.sheets import (
     MAX_PARAMETER_LENGTH,
@@ -278,11 +277,9 @@ def _semaphore(request: Request) -> Sheet:
 
 def _rate_limiter(request: Request) -> Sheet:
     most = PAGE_ROWS + 1
-    limit, usage, waiters = request.read("limit", ("usage", most), ("waiters", most))
-    try:
-        (pauses,) = request.read(("pauses", most))
-    except UnknownMethod:  # the citizen runs a release without pauses
-        pauses = []
+    limit, usage, waiters, pauses = request.read(
+        "limit", ("usage", most), ("waiters", most), ("pauses", most)
+    )
     quotas = [[_quota_key(key), _amount(used), _amount(wanted)] for key, used, wanted in usage]
     ends: list[list[Cell]] = [
         ["all keys" if key is None else code(key), f"{end:%F %T} UTC" if end else "unknown"]

@@ -14,7 +14,7 @@ from concurrent.futures import wait
 from contextlib import suppress
 from typing import NamedTuple
 
-from ray.exceptions import RayError, RayTaskError
+from ray.exceptions import RayError
 
 from paxos_ray.coordinator.membership.nodes import living_nodes
 from paxos_ray.coordinator.membership.placement import Needs
@@ -77,19 +77,10 @@ def room_on(nodes: Iterable[str], directory: str) -> dict[str, int]:
     return room
 
 
-async def read_disk(node: str, directory: str, last: DiskState | None) -> DiskState:
-    """Probe a directory's disk on a node, without a timeout. Ray errors propagate.
-
-    A node with a release before 0.18 can only update the free space of the `last` state, if any.
-    """
-    try:
-        task = await asyncio.to_thread(run_on_node, node, probe_disk, directory, last is not None)
-        return from_fields(DiskState, await task)
-    except RayTaskError:
-        if last is None:
-            raise
-    task = await asyncio.to_thread(run_on_node, node, usable_bytes_for, directory)
-    return DiskState(last.total_bytes, await task + last.reserve_bytes)
+async def read_disk(node: str, directory: str, with_margin: bool) -> DiskState:
+    """Probe a directory's disk on a node, without a timeout. Ray errors propagate."""
+    task = await asyncio.to_thread(run_on_node, node, probe_disk, directory, with_margin)
+    return from_fields(DiskState, await task)
 
 
 def check_disks(report: IslandReport, citizens: int) -> None:
@@ -279,9 +270,8 @@ class Disks:
 
     async def _run_probe(self, node: str, was_alarmed: bool) -> DiskState | None:
         assert self._directory is not None
-        last = self.alarmed.get(node, DiskState(0, 0) if was_alarmed else None)
         try:
-            state = await read_disk(node, self._directory, last)
+            state = await read_disk(node, self._directory, was_alarmed or node in self.alarmed)
         except RayError, OSError, RuntimeError:  # the last known state still applies
             return None
         needs_margin = was_alarmed or node in self.alarmed

@@ -20,7 +20,7 @@ from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
 from paxos_ray.transport.peer import Peer
 from paxos_ray.transport.probes import measure_port
-from paxos_ray.wire.errors import NotAdmitted, UpgradeNeeded
+from paxos_ray.wire.errors import NotAdmitted
 from paxos_ray.wire.events import duration
 from paxos_ray.wire.requests import MeasureRoundTrips
 
@@ -80,7 +80,7 @@ class CoordinatorDistance:
         try:
             async with asyncio.timeout(DEPUTY_TIMEOUT_S):
                 by_id = await deputy.peer.request(MeasureRoundTrips())
-        except RayError, NotAdmitted, UpgradeNeeded, TimeoutError:
+        except RayError, NotAdmitted, TimeoutError:
             return _NO_DELAY
         usual = [by_id.get(voter.id, inf) for voter in voters]
         # A majority on the deputy's own node says nothing about the network.

@@ -19,7 +19,6 @@ from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
-from paxos_ray.machines.level import Feature
 from paxos_ray.wire.labels import Selector, selects
 from paxos_ray.wire.reports import Node, NodeClass
 from paxos_ray.wire.settings import Settings
@@ -302,15 +301,14 @@ def for_deputy(
     return [node for node in apart if drawbacks[node] == fewest]
 
 
-def needs_second_deputy(nodes: int, seats: int, level: int, lacks_relay: bool = False) -> bool:
+def needs_second_deputy(nodes: int, seats: int, lacks_relay: bool = False) -> bool:
     """Return whether an island with this many `seats` for voters needs a third relay.
 
     It does if it can survive the loss of two nodes, or if it `lacks_relay` because the other two
     cannot reach each other. `nodes` is the number of nodes that its citizens run on now. The
     government lists those that they joined on, which may belong to an earlier cluster.
     """
-    is_useful = nodes > 1 if lacks_relay else seats >= 5 and nodes >= 3
-    return is_useful and level >= Feature.THIRD_RELAY
+    return nodes > 1 if lacks_relay else seats >= 5 and nodes >= 3
 
 
 def for_host(nodes: Sequence[Node], citizens: Collection[str]) -> list[Node]:

@@ -84,5 +84,5 @@ async def _poll(
 async def _ask(witness: Peer, request: Request[bool]) -> bool | None:
     try:
         return await witness.request(request)
-    except RayError, PaxosError:  # the citizen is gone, or runs an earlier release
+    except RayError, PaxosError:  # the citizen is gone
         return None

@@ -15,7 +15,6 @@ from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.actors.schema.rows import parser_of
 from paxos_ray.machines.classes.call_digest import equality_digest
 from paxos_ray.machines.classes.running_method import outside_workflow
-from paxos_ray.machines.level import Feature
 
 
 class ScheduleReader:
@@ -38,13 +37,10 @@ class ScheduleReader:
         return payloads
 
     def _read_page(self, key: str, first_id: int) -> list[TimerCall]:
-        if self._client.level >= Feature.REPLACED_SCHEDULES:
-            query = query_of(self._group, Store.wall_timer_calls, key, first_id)
-        else:  # this fills the page with the timers of other actors
-            query = query_of(self._group, Store.timer_calls, True, key, first_id)
+        query = query_of(self._group, Store.wall_timer_calls, key, first_id)
         with outside_workflow():
             page = with_patience(partial(call_store, self._client, query, TIMEOUT_S))
-        return [timer for timer in map(parser_of(TimerCall), page) if timer.key == key]
+        return list(map(parser_of(TimerCall), page))
 
     def digest_arguments(self, payload: bytes) -> bytes:
         """See `StoredSchedules`."""

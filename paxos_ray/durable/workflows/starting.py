@@ -60,7 +60,7 @@ from paxos_ray.machines.errors import (
     UnknownRun,
     format_error,
 )
-from paxos_ray.machines.level import OLDEST_SERVED, Feature
+from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.operations import Operation, with_key
 from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES
 from paxos_ray.machines.values.paged_snapshot import Fields
@@ -167,7 +167,7 @@ class RunStarter(NamedTuple):
         if self.options.in_parents_place:
             self._check_parent()
         if self.options.joins:
-            await self._check_join(waiter)
+            self._check_join()
         payload, digest = await self._pack(waiter, *await self._checked(waiter, args, kwargs))
         key = self.idempotency_key
         if self.options.joins and (step := calling_step()) is not None:
@@ -245,17 +245,14 @@ class RunStarter(NamedTuple):
                     await waiter.write(sharing)
         return response
 
-    async def _check_join(self, waiter: Waiter) -> None:
-        only_queued = self.options.only_queued
+    def _check_join(self) -> None:
         if isinstance(sending_context(self.client), CallingContext):
-            option = "if_open='join_queued'" if only_queued else "if_open='join'"
+            option = "if_open='join_queued'" if self.options.only_queued else "if_open='join'"
             raise InvalidArgument(
                 f"{self.handle!r} cannot use {option} here: a start in a method is sent with the "
                 "method's commit, so it cannot wait to learn its run. Start it from a step, as in "
                 f"`await step(method.options({option}).start, …)`"
             )
-        if only_queued:
-            await waiter.require(Feature.JOINABLE_RUNS, self.patience_s)
 
     def _key_for_join(
         self, step: CallingStep, args: Fields, kwargs: dict[str, Any]

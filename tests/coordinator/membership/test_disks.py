@@ -9,14 +9,12 @@ from typing import Any
 
 import pytest
 import ray
-from ray.exceptions import RayTaskError
 
 from paxos_ray import ClusterTooSmall, SharedDisk, launch
 from paxos_ray.coordinator.membership import disks
 from paxos_ray.coordinator.membership.membership import Membership
 from paxos_ray.coordinator.relaying.members import Member
 from paxos_ray.coordinator.relaying.router import Router
-from paxos_ray.storage import disk_space
 from paxos_ray.storage.disk_space import RESERVE_BYTES, DiskState
 from paxos_ray.wire.reports import IslandReport, Node
 from paxos_ray.wire.settings import Settings, TargetSize
@@ -159,21 +157,7 @@ def test_scale_and_renew_ask_the_real_disks(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("cluster")
-def test_a_node_with_an_earlier_release_reports_only_its_free_space(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def read(last: DiskState | None) -> DiskState:
-        return asyncio.run(disks.read_disk(node, str(tmp_path), last))
-
-    def unknown(*_: object) -> None:
-        """Pickled by a name that the worker's module does not have."""
-
+def test_a_node_reports_its_disk(tmp_path: Path) -> None:
     node = ray.get_runtime_context().get_node_id()
-    assert read(None).total_bytes == shutil.disk_usage(tmp_path).total
-    unknown.__module__, unknown.__qualname__ = disk_space.__name__, "unknown"
-    monkeypatch.setattr(disk_space, "unknown", unknown, raising=False)
-    monkeypatch.setattr(disks, "probe_disk", unknown)
-    with pytest.raises(RayTaskError):
-        read(None)
-    state = read(DiskState(GB, 0))
-    assert state.total_bytes == GB and not state.is_unusable
+    state = asyncio.run(disks.read_disk(node, str(tmp_path), with_margin=False))
+    assert state.total_bytes == shutil.disk_usage(tmp_path).total

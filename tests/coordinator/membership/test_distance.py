@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray import UpgradeNeeded
 from paxos_ray.coordinator.health import alarms_in, degrading_alarms_in
 from paxos_ray.coordinator.membership import distance
 from paxos_ray.coordinator.membership.distance import CoordinatorDistance, PlacedDeputy
@@ -36,8 +35,6 @@ class Network:
         return None if ms is None else SimpleNamespace(round_trip_s=ms / 1000)
 
     async def request(self, _):
-        if self.deputy_ms is None:
-            raise UpgradeNeeded("unknown request")
         return {id: ms / 1000 for id, ms in zip("abc", self.deputy_ms, strict=False)}
 
     def report_after(self, checks):
@@ -64,7 +61,6 @@ def test_sustained_distance_is_reported_until_it_clears(monkeypatch):
         pytest.param((0, 6, 6), (6, 0, 1), "abc", id="short distance"),
         pytest.param((0, None, None), (2, 0, 2), "abc", id="firewall"),
         pytest.param((0, 50, 50), (), "abc", id="deputy reaches no voter"),
-        pytest.param((0, 50, 50), None, "abc", id="older deputy"),
     ],
 )
 def test_no_false_alarm(monkeypatch, own_ms, deputy_ms, nodes):

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-import paxos_ray
 from paxos_ray import context, step, workflow
 from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable.runs import reaches
@@ -160,11 +159,9 @@ def test_a_step_can_queue_a_successor_of_its_own_run(indexes):
     assert second.result() is None
 
 
-def test_an_older_island_joins_as_before_and_rejects_the_new_value(indexes, monkeypatch):
+def test_a_start_in_an_old_log_joins_a_cancelled_run(indexes, monkeypatch):
     monkeypatch.setattr(Feature, "JOINABLE_RUNS", LEVEL + 1)
     run = join(indexes["docs"])
     reaches(run, "waiting")
-    with pytest.raises(paxos_ray.UpgradeNeeded):
-        join(indexes["docs"], "join_queued")
     run.cancel()
     assert join(indexes["docs"]) == run

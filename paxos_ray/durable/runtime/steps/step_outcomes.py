@@ -36,7 +36,6 @@ from paxos_ray.durable.workflows.journal import (
 from paxos_ray.durable.workflows.steps import Attempt, apply_retry_on, error_entry
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
-from paxos_ray.machines.level import Feature
 
 _FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
 
@@ -87,7 +86,7 @@ class StepOutcomes:
         if not attempt.is_over:  # consult `retry_on`, with the error as the method would see it
             seen = stored if task_cause is None else as_task_error(task_cause)
             entry = apply_retry_on(attempt.step, entry, seen)
-        if attempt.failed_children is not None and self._client.level >= Feature.REFUSALS:
+        if attempt.failed_children is not None:
             entry = entry._replace(refusals=attempt.failed_children.refusals)
         if entry.kind == FAILED_ATTEMPT and attempt.retry_after_ms is not None:
             entry = entry._replace(due_ms=self._runner.now_ms() + attempt.retry_after_ms)

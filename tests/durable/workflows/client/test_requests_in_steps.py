@@ -6,7 +6,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray import WrongRunState, context, step
-from paxos_ray.machines.level import LEVEL, Feature
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors, reaches
 from tests.durable.trips import Hotel, SoldOut, note
@@ -179,12 +178,6 @@ def test_a_rejection_that_was_not_recorded_stands(island, desks, desk, interrupt
     with pytest.raises(SoldOut):
         run.result(SOON_S)
     assert asked() == 1
-
-
-def test_a_rejection_stands_below_the_feature_level(desks, desk, monkeypatch):
-    monkeypatch.setattr(Feature, "REFUSALS", LEVEL + 1)
-    with pytest.raises(SoldOut):
-        retried(desks["a"].ask.start(desk, {}))
 
 
 def book_slowly():
