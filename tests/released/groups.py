@@ -23,3 +23,9 @@ def adopt(island, name, stored):
     with island._server._lock:
         island._server._replica._objects._machines[name].load(stored)
     return island.actors(name)
+
+
+def resume(island, file, cls, **options):
+    """Adopt the group in `file`, and pass its class again as a program on a new Python does."""
+    adopt(island, file.stem, pickle.loads(file.read_bytes()))
+    return island.actors(file.stem, cls, **options)

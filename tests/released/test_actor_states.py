@@ -13,10 +13,9 @@ import pickle
 
 import pytest
 
-from paxos_ray import testing
+from paxos_ray import PaxosError, testing
 from paxos_ray.durable.states.writers import Writers
-from paxos_ray.machines.classes.deployed_class import PYTHON
-from tests.released.groups import adopt
+from tests.released.groups import resume
 from tests.released.shop import HERE
 
 
@@ -30,11 +29,12 @@ def test_only_the_state_without_the_migration_gets_it():
     assert found == {"busy": (500, []), "idle": (5, ["to_cents"])}
 
 
-@pytest.mark.skipif(PYTHON != "3.11", reason="its code was compiled by Python 3.11")
-def test_collections_are_read_and_changed():
-    stored = pickle.loads((HERE / "actor-state-3" / "chats.pickle").read_bytes())
+def test_collections_are_read_and_changed(source_of):
+    file = HERE / "actor-state-3" / "chats.pickle"
     with testing.island() as island:
-        chat = adopt(island, "chats", stored)["ann"]
-        chat.do("self.lines.append(Line('c'))")
-        assert chat.ask("[each.text for each in self.lines]") == ["a", "b", "c"]
-        assert chat.ask("self.users[7], self.users['guest'].greet()") == ([1], "hello")
+        chat = resume(island, file, source_of(file).Chat)["ann"]
+        chat.add("c")
+        assert chat.read() == (["a", "b", "c"], [1], "Guest")
+        # The class of this item was never deployed, so it has only the bytecode of Python 3.11.
+        with pytest.raises(PaxosError, match=r"Guest\.greet"):
+            chat.greet()

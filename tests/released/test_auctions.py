@@ -28,7 +28,6 @@ pytestmark = pytest.mark.slow
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A directory with a released island's `state` and `archive`."""
     with tarfile.open(request.param) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         tar.extractall(tmp_path)
     return tmp_path
 

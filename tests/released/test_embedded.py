@@ -1,10 +1,10 @@
-"""`embed` opens the islands of one citizen, the backups and the archives of each release."""
+"""`embed` opens backups and archives of each format. `test_shop.py` has those of each release."""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -12,23 +12,24 @@ import pytest
 
 import paxos_ray
 from paxos_ray.embedding.restoring import FORMAT
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.remote_clients.stored_folder import StoredFolder
-from tests.released.shop import HERE, LARGE_VALUES, SUMMARY
+from tests.released.shop import HERE
 from tests.released.state_files import NAME
 from tests.support.soon import SOON_S
 
-STORED = [path for path in sorted(HERE.glob("*.*.*/stored/*")) if path.is_dir()]
 FORMATS = [*sorted(HERE.glob("backup-*/*.backup")), *sorted(HERE.glob("state-file-*/archive"))]
 FORMATS += [path for path in sorted(HERE.glob("archive-*/*")) if path.is_dir()]
-# `test_framed.py` restores these, which need a secret.
-FORMATS = [path for path in FORMATS if path.stem not in ("plain", "encrypted")]
+# `test_framed.py` restores those that need a secret, and `test_storage.py` those with a class.
+FORMATS = [path for path in FORMATS if path.stem not in ("plain", "encrypted", "bank")]
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11"),
-]
+pytestmark = pytest.mark.slow
+
+
+class Order:
+    @paxos_ray.workflow(pinned=True)
+    async def place(self) -> object:
+        return await paxos_ray.context().receive("paid")
 
 
 @contextmanager
@@ -40,31 +41,12 @@ def embedded(storage: Path, **options: Any) -> Iterator[paxos_ray.Island]:
         island.shutdown()
 
 
-@pytest.mark.parametrize("stored", STORED, ids=lambda path: f"{path.name}-{path.parts[-3]}")
-@pytest.mark.filterwarnings("ignore:island 'shop' had the archive")
-@pytest.mark.may_log("large (value is|values are) lost")
-def test_the_shop_continues(stored: Path, tmp_path: Path) -> None:
-    has_values = (stored.parts[-3], stored.name) != ("0.3.0", "archive")
-    source = {"backup": stored / "shop.backup", "archive": stored}.get(stored.name)
-    if source is None:
-        shutil.copytree(stored / "shop", tmp_path / "shop")
-    with (
-        nullcontext() if has_values else pytest.warns(paxos_ray.ValuesMissing),
-        embedded(tmp_path, from_backup=source) as island,
-    ):
-        assert island.release() == (source is not None)
-        assert island.get("orders").summary() == SUMMARY
-        assert island.counter("sold").value() == 6
-        if has_values:
-            assert {key: island.large_map("files").get(key) for key in LARGE_VALUES} == LARGE_VALUES
-
-
 @pytest.mark.parametrize("source", FORMATS, ids=lambda path: "-".join(path.parts[-2:]))
 def test_each_format_is_restored(source: Path, tmp_path: Path) -> None:
+    has_rows = source.stem == NAME or source.name == "archive"
     with embedded(tmp_path, from_backup=source) as island:
         restored = island.objects()
         assert restored and island.status().held
-        has_rows = source.stem == NAME or source.name == "archive"
         assert bool(island.status().citizens[0].state_file_bytes) == has_rows
     with embedded(tmp_path) as island:
         assert island.objects() == restored
@@ -76,7 +58,9 @@ def test_a_restored_island_continues_instead_of_being_restored(format: int, tmp_
     shutil.copytree(HERE / f"embedded-{format}", tmp_path, dirs_exist_ok=True)
     with embedded(tmp_path, from_backup=tmp_path / "shop.backup") as island:
         assert island.counter("sold").value() == 6
-        run = island.actors("orders").run("ann", "1")
+        orders = island.actors("orders", Order)
+        run = orders.run("ann", "1")
+        assert orders.move_runs(run).moved == 1  # it is pinned to bytecode of Python 3.11
         run.signal("paid", "card")
         assert run.result(SOON_S) == "card"
 

@@ -12,25 +12,25 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.remote_clients.stored_folder import StoredFolder
 from tests.released.embedded_runs import PAYMENTS, RUN_ID, SIGNALED
+from tests.released.old_python import has_old_code
 from tests.support.forked_program import run_program
 from tests.support.soon import SOON_S
 
 ISLANDS = sorted(Path(__file__).parent.glob("*/embedded/*.tar.xz"))
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11"),
-]
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import json, os, sys
 import paxos_ray
 
 os.chdir(sys.argv[1])
+sys.path.insert(0, os.path.abspath("app"))
 {opening}
+if {moves}:
+    assert group.move_runs(group.run("pinned", {run_id!r})).moved == 1
 for key in {signaled}:
     group.run(key, {run_id!r}).signal("address", "Oslo")
 runs = {{status.key: group.run(status.key, status.id) for status in group.runs()}}
@@ -44,7 +44,6 @@ print(json.dumps(report))
 """
 
 WITH_EDITED_CODE = """
-sys.path.insert(0, os.path.abspath("app"))
 from deliveries import Delivery
 
 island = paxos_ray.embed("shop", storage="state", archive="archive")
@@ -53,7 +52,7 @@ group = island.actors("deliveries", Delivery, source={source})
 
 FROM_ARCHIVE = """
 island = paxos_ray.embed("shop", storage="restored", from_backup="archive", hold=False)
-group = island.actors("deliveries")
+group = island.actors("deliveries", __import__("deliveries").Delivery if {deploys} else None)
 """
 
 
@@ -61,24 +60,39 @@ group = island.actors("deliveries")
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A released tar file, which is unpacked into `tmp_path`."""
     with tarfile.open(request.param) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         tar.extractall(tmp_path)
     return request.param
 
 
-def finish_runs(folder: Path, opening: str) -> dict[str, Any]:
-    """Open the island in a new process, let its runs finish, and report the results."""
-    program = PROGRAM.format(opening=opening, signaled=SIGNALED, run_id=RUN_ID, timeout_s=SOON_S)
+def needs_new_code(stored: Path) -> bool:
+    """Whether the island's code is bytecode of Python 3.11, to which a run may be pinned."""
+    return stored.name.startswith("pickled") and has_old_code(stored.parents[1])
+
+
+def write_application(stored: Path, folder: Path, carrier: str) -> None:
+    source = (stored.parents[1] / "classes" / "deliveries.py").read_text()
+    (folder / "app").mkdir()
+    (folder / "app" / "deliveries.py").write_text(source.replace('"post"', f'"{carrier}"'))
+
+
+def finish_runs(folder: Path, opening: str, moves: bool) -> dict[str, Any]:
+    """Open the island in a new process, let its runs finish, and report the results.
+
+    If `moves` is true, the pinned run is first moved to the current code.
+    """
+    program = PROGRAM.format(
+        opening=opening, moves=moves, signaled=SIGNALED, run_id=RUN_ID, timeout_s=SOON_S
+    )
     ran = run_program(program, str(folder))
     assert ran.returncode == 0, ran.stderr.decode()
     return json.loads(ran.stdout)
 
 
-def expected_report(carrier: str) -> dict[str, Any]:
+def expected_report(carrier: str, is_moved: bool = False) -> dict[str, Any]:
     """The report when the current code ships with `carrier`. The stored code uses the post."""
     return {
         **{key: ["post", "Oslo", carrier] for key in ("signal", "parent", "child")},
-        "pinned": ["post", "Oslo", "post"],
+        "pinned": ["post", "Oslo", carrier if is_moved else "post"],
         "large": True,
         "step": "half packed",
         "detached": "half packed",
@@ -90,11 +104,10 @@ def expected_report(carrier: str) -> dict[str, Any]:
 
 
 def test_runs_resume_with_edited_code_and_extend_the_archive(stored: Path, tmp_path: Path) -> None:
-    source = (stored.parents[1] / "classes" / "deliveries.py").read_text()
-    (tmp_path / "app").mkdir()
-    (tmp_path / "app" / "deliveries.py").write_text(source.replace('"post"', '"courier"'))
+    write_application(stored, tmp_path, "courier")
+    moves = needs_new_code(stored)
     opening = WITH_EDITED_CODE.format(source=stored.name.startswith("source"))
-    assert finish_runs(tmp_path, opening) == expected_report("courier")
+    assert finish_runs(tmp_path, opening, moves) == expected_report("courier", moves)
 
     copy = paxos_ray.embed("shop", storage=tmp_path / "copy", from_backup=tmp_path / "archive")
     try:
@@ -104,8 +117,11 @@ def test_runs_resume_with_edited_code_and_extend_the_archive(stored: Path, tmp_p
         copy.shutdown()
 
 
-def test_runs_resume_from_the_archive_with_stored_code(stored: Path, tmp_path: Path) -> None:
-    assert finish_runs(tmp_path, FROM_ARCHIVE) == expected_report("post")
+def test_runs_resume_from_the_archive(stored: Path, tmp_path: Path) -> None:
+    if deploys := needs_new_code(stored):  # otherwise, the stored code runs
+        write_application(stored, tmp_path, "post")
+    opening = FROM_ARCHIVE.format(deploys=deploys)
+    assert finish_runs(tmp_path, opening, moves=deploys) == expected_report("post")
 
 
 def test_a_command_finds_all_runs_open(stored: Path, tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ import pytest
 import paxos_ray
 from paxos_ray import testing
 from paxos_ray.durable.workflows import journal
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.jobs import RUN_ID, start, step_ids
+from tests.released.old_python import has_old_code
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import SOON_S, until
 
@@ -58,14 +58,14 @@ def test_steps_have_the_ids_that_they_had(
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("stored", STORED, ids=lambda path: path.parent.name)
 def test_the_runs_continue_and_repeat_nothing(stored: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(stored, tmp_path / name)
     island = paxos_ray.launch(name, 1, storage=tmp_path)
     island.counter("restarts").increment()
-    jobs = island.actors("jobs")
+    with shop_module(stored.parent, "jobs") as shop:
+        jobs = island.actors("jobs", shop.Job if has_old_code(stored.parent) else None)
     for kind, ids in stored_ids(stored).items():
         run = jobs.run(kind, RUN_ID)
         run.signal("go", kind)

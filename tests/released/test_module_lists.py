@@ -6,13 +6,11 @@ import pytest
 
 from paxos_ray import MigrationFailed
 from paxos_ray.machines.actors.calls import Store
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released import groups
 from tests.released.module_lists import FILE
 from tests.support.soon import until
 
 
-@pytest.mark.skipif(PYTHON != "3.11", reason="the group was deployed by Python 3.11")
 def test_stored_module_lists_are_used(paxos_island):
     orders = groups.adopt(paxos_island, "orders", pickle.loads(FILE.read_bytes()))
     paxos_island.kill_hosts()

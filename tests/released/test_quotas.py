@@ -27,7 +27,6 @@ def embed_after(
 ) -> Iterator[Callable[..., Island]]:
     """Starts the released island, or restores it from a `source`, as if it had been down."""
     with tarfile.open(request.param) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         tar.extractall(tmp_path)
 
     def embed(downtime_s: float, source: str | None = None) -> Island:

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import pickle
-
 import pytest
 
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released import groups
 from tests.released.replacements import FILE
 
-pytestmark = pytest.mark.skipif(PYTHON != "3.11", reason="the code was compiled by Python 3.11")
-
 
 @pytest.fixture
-def jobs(paxos_island):
-    return groups.adopt(paxos_island, "jobs", pickle.loads(FILE.read_bytes()))
+def jobs(paxos_island, source_of):
+    return groups.resume(paxos_island, FILE, source_of(FILE).Job)
 
 
 def test_a_stored_cancellation_prevents_a_join(jobs):
@@ -24,6 +19,6 @@ def test_a_stored_cancellation_prevents_a_join(jobs):
 
 
 def test_a_stored_replacement_reports_the_missed_times(paxos_island, jobs, caplog):
-    paxos_island.kill_hosts()
     paxos_island.advance(0)
-    assert "from 2027-01-04 02:00 to 2027-01-05 02:00 UTC because it was replaced" in caplog.text
+    logged = " ".join(record.getMessage() for record in caplog.get_records("setup")) + caplog.text
+    assert "from 2027-01-04 02:00 to 2027-01-05 02:00 UTC because it was replaced" in logged

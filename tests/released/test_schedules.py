@@ -8,15 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.released.schedules import FILE, NAMES, run_program
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(PYTHON != "3.11", reason="the group was deployed by Python 3.11")
 def test_stored_schedules_are_kept_under_other_hash_seeds(tmp_path: Path) -> None:
     with tarfile.open(FILE) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         tar.extractall(tmp_path)
     stored = json.loads(NAMES.read_text())
     oldest = stored["twice"]["timers"][:2]

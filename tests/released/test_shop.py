@@ -5,6 +5,9 @@ from __future__ import annotations
 
 import json
 import shutil
+from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,40 +21,87 @@ from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.operations import encode_pass
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.storage.file import SUFFIX, CitizenFile
-from tests.released.installed import version_of
+from tests.released.installed import SERVED
+from tests.released.old_python import back_up_after_refusal, has_old_code, stop_after_refusal
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY, shop_module
-from tests.support.old_enums import needs_enums_by_value
 
-RELEASES = [path.parent for path in sorted(HERE.glob("*.*.*/stored"))]
+RELEASES = [path.parent for path in sorted(HERE.glob(f"*-py{PYTHON}/stored"))]
 STORED = [path for path in sorted(HERE.glob("*.*.*/stored/*")) if path.is_dir()]
 
-pytestmark = [
-    pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11"),
-    pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens"),
-]
+pytestmark = pytest.mark.filterwarnings(
+    "ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens"
+)
+
+
+def needs_old_python(stored: Path) -> bool:
+    """Whether the log has calls of the user's class that only Python 3.11 can replay."""
+    return has_old_code(stored.parents[1]) and stored.name in ("crashed", "archive")
+
+
+def each_of(forms: list[Path]) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("stored", forms, ids=lambda p: f"{p.name}-{p.parts[-3]}")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stored", STORED, ids=lambda path: f"{path.name}-{path.parts[-3]}")
+@each_of(STORED)
+@pytest.mark.filterwarnings("ignore:island 'shop' had the archive")
 @pytest.mark.may_log("large (value is|values are) lost")
-def test_the_island_continues(stored: Path, name: str, tmp_path: Path) -> None:
-    release, form = stored.parents[1], stored.name
-    has_values = (release.name, form) != ("0.3.0", "archive")  # that release archived only keys
-    if form in ("crashed", "stopped"):
-        shutil.copytree(stored / "shop", tmp_path / name)
-        island = paxos_ray.launch(name, 1, storage=tmp_path)
-    elif has_values:
-        source = stored / "shop.backup" if form == "backup" else stored
-        island = paxos_ray.restore(name, source, 1, hold=True)
-        assert island.status().held and island.release()
-    else:
-        with pytest.warns(paxos_ray.ValuesMissing, match="'logo'"):
-            island = paxos_ray.restore(name, stored, 1, hold=False)
+def test_the_embedded_island_continues(stored: Path, tmp_path: Path) -> None:
+    def embed(source: Path | None = None) -> paxos_ray.Island:
+        return paxos_ray.embed("shop", storage=tmp_path, from_backup=source)
+
+    island = open_island(stored, "shop", tmp_path, embed, embed)
+    try:
+        check_island(island, stored)
+    finally:
+        island.shutdown()
+
+
+@pytest.mark.slow
+# Once the previous release has reopened an island, it no longer matters which one wrote it.
+@each_of([path for path in STORED if not needs_old_python(path) or path.parts[-3] == SERVED])
+def test_the_island_continues_on_ray(stored: Path, name: str, tmp_path: Path) -> None:
+    launch = partial(paxos_ray.launch, name, 1, storage=tmp_path)
+    restore = partial(paxos_ray.restore, name, citizens=1, hold=True)
+    check_island(open_island(stored, name, tmp_path, launch, restore), stored)
+
+
+def has_values(stored: Path) -> bool:
+    return (stored.parts[-3], stored.name) != ("0.3.0", "archive")  # it archived only their keys
+
+
+def open_island(
+    stored: Path,
+    name: str,
+    storage: Path,
+    start: Callable[[], paxos_ray.Island],
+    restore: Callable[[Path], paxos_ray.Island],
+) -> paxos_ray.Island:
+    if stored.name in ("crashed", "stopped"):
+        shutil.copytree(stored / "shop", storage / name)
+        if needs_old_python(stored):
+            stop_after_refusal(start, name, storage)
+        return start()
+    source = stored / "shop.backup" if stored.name == "backup" else stored
+    if needs_old_python(stored):
+        source = back_up_after_refusal(restore, source, storage)
+    missing = pytest.warns(paxos_ray.ValuesMissing, match="'logo'")
+    with nullcontext() if has_values(stored) else missing:
+        island = restore(source)
+    assert island.status().held and island.release()
+    return island
+
+
+def check_island(island: paxos_ray.Island, stored: Path) -> None:
+    release = stored.parents[1]
+    if has_old_code(release):
+        with shop_module(release, "second") as shop:
+            island.deploy("orders", shop.Orders, 0)
     assert island.get("orders").summary() == SUMMARY
     assert island.counter("sold").value() == 6
     files = island.large_map("files")
     assert files.sizes().keys() == LARGE_VALUES.keys()
-    if has_values:
+    if has_values(stored):
         assert {key: files.get(key) for key in LARGE_VALUES} == LARGE_VALUES
 
     with shop_module(release, "first") as shop, pytest.raises(paxos_ray.AlreadyDeployed):
@@ -68,7 +118,6 @@ def test_the_island_continues(stored: Path, name: str, tmp_path: Path) -> None:
         assert orders.summary() == {**SUMMARY, "stock": 0, "open": [*SUMMARY["open"], "keel"]}
 
 
-@needs_enums_by_value
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 def test_the_log_replays_to_the_same_state_and_its_timers_fire(
     release: Path, tmp_path: Path
@@ -78,10 +127,6 @@ def test_the_log_replays_to_the_same_state_and_its_timers_fire(
     file = CitizenFile(path)
     pieces, entries = list(file.pieces()), file.read().entries
     file.close()
-    if version_of(release) < (0, 6):  # later ones pickle exceptions by their public names
-        for module in (b"machines.context", b"machines.errors", b"machines.exceptions"):
-            assert module in b"".join(pieces), "the checkpoint refers to this module by name"
-
     reader, replica = PieceReader(iter(pieces)), Replica()
     replica.restore(reader.next())
     for entry in (*reader.following(), *entries):

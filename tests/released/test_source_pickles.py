@@ -47,10 +47,6 @@ def test_a_generic_model_and_an_unknown_error_keep_their_bases(boutique):
     assert isinstance(error, boutique.Declined)
 
 
-def test_code_without_source_opens_only_under_its_python(boutique):
-    packed = (FOLDER / "generated").read_bytes()
-    if sys.version_info[:2] == (3, 11):
-        assert unpack(packed).number == 1
-    else:
-        with pytest.raises(ValueError, match=r"stored as bytecode of Python 3\.11"):
-            unpack(packed)
+def test_an_instance_of_a_class_with_generated_methods_loads(boutique):
+    generated = unpack((FOLDER / "generated").read_bytes())
+    assert generated.number == 1

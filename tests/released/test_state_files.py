@@ -15,7 +15,6 @@ import paxos_ray
 from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.schema.run_rows import ENDED, STATES, RunRecord, RunsWithOutput
 from paxos_ray.machines.actors.schema.search_rows import Found, RunFilter
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.scan import DamageScan
 from paxos_ray.storage.state_file import FORMAT, SCAN
 from tests.released.shop import HERE, shop_module
@@ -81,7 +80,6 @@ def test_each_run_is_found_by_its_indexes(source: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.filterwarnings("ignore::paxos_ray.TimersPending")
 @each_source
@@ -92,8 +90,10 @@ def test_the_actors_and_runs_continue(source: Path, name: str, tmp_path: Path) -
     else:
         island = paxos_ray.restore(name, source, 1, storage=tmp_path)
     with shop_module(FOLDERS[0], "diaries") as diaries:
+        island.actors("diaries", diaries.Diary)
         diaries.check(island)
     with shop_module(PIPELINES, "pipelines") as pipelines:
+        island.actors("pipelines", pipelines.Pipeline)
         results, _ = pipelines.finish(island)
     assert results["detached"] == results["in_host"] == {"epoch": 7}, "they have their checkpoints"
     assert (results["rated"], results["parent"]) == ([1, 2], "signal")

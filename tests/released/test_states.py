@@ -7,8 +7,15 @@ import json
 
 import pytest
 
-from paxos_ray.machines import LEVEL
-from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray import CannotSnapshot
+from paxos_ray.core.log import NOTHING, Entry
+from paxos_ray.machines import LEVEL, Replica, value_of
+from paxos_ray.machines.classes.deployed_class import PYTHON, pack_for_deployment
+from paxos_ray.machines.classes.upgrade import Successor
+from paxos_ray.machines.operations import REGISTRY, encode_raise
+from tests.machines.conftest import ScriptedLog
+from tests.machines.shop import Shop
+from tests.released import states
 from tests.released.states import FILES, answers, pass_time, read
 
 STATES = {
@@ -16,6 +23,7 @@ STATES = {
     for path in FILES
     for name, stored in json.loads(path.read_text()).items()
 }
+CURRENT = json.loads(FILES[-1].read_text())
 
 
 def test_there_is_a_file_for_the_current_level() -> None:
@@ -24,16 +32,33 @@ def test_there_is_a_file_for_the_current_level() -> None:
 
 @pytest.mark.parametrize("state", STATES)
 def test_a_state_is_read_and_continues(state: str) -> None:
-    stored = STATES[state]
+    stored, name = STATES[state], state.rpartition("-")[2]
     replica = read(stored)
-    is_runnable = "object" not in replica.objects().values() or stored["python"] == PYTHON
-    if is_runnable:  # otherwise the digest records that an object waits for its class
-        assert replica.digest() == stored["digest"]
     assert answers(replica) == stored["answers"]
-    if not is_runnable:
-        pytest.skip(f"its calls are for Python {stored['python']}")
+    if "object" not in replica.objects().values() or stored["python"] == PYTHON:
+        assert replica.digest() == stored["digest"]
+        pass_time(replica)
+        assert replica.digest() == stored["later"]
+    elif name == "clock":  # its snapshot has a call, as after a kill. See `old_python.py`
+        with pytest.raises(CannotSnapshot, match=r"Python 3\.11"):
+            notes_after_redeployment(replica)
+    else:  # the digest covers the class, which is now another one
+        assert notes_after_redeployment(replica) == notes_after_redeployment(read(CURRENT[name]))
+
+
+def notes_after_redeployment(replica: Replica) -> object:
+    """Pass the only object's class again, and return what the object has noted a little later."""
+    log = ScriptedLog()
+    log.replica, log.stamp = replica, replica.last_stamp
+    log.entries = [Entry(replica.applied, NOTHING, log.stamp, None)]
+    log.append(encode_raise(LEVEL, ()))
+    (name,) = (name for name, kind in replica.objects().items() if kind == "object")
+    about = replica.query(REGISTRY, "describe", (name,))
+    successor = Successor(*pack_for_deployment(getattr(states, about["class"])))
+    upgrade = name, about["fingerprint"], *successor
+    value_of(*Shop(log).send((REGISTRY, "upgrade", upgrade)))
     pass_time(replica)
-    assert replica.digest() == stored["later"]
+    return vars(replica.deployed(name)._state.instance)
 
 
 def test_the_inline_parts_of_a_run_are_read() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,20 +13,21 @@ import paxos_ray
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.core import Entry, Legislator, Position
 from paxos_ray.core.messages import Kept
-from paxos_ray.machines import ClassNeeded, Replica
-from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines import Replica
 from paxos_ray.storage.archives import layout as archive
 from paxos_ray.storage.archives import search as archive_search
 from paxos_ray.storage.backups import backup_file as backup
 from paxos_ray.storage.backups.backup_file import BackupFile
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from paxos_ray.storage.journal import DiskChange
+from tests.released import client
+from tests.released.old_python import back_up_after_refusal, stop_after_refusal
 from tests.released.storage import HELD, HERE
 
 BACKUPS = sorted(HERE.glob("backup-*/*.backup"))
 ARCHIVES = sorted(path for path in HERE.glob("archive-*/*") if path.is_dir())
 FOLDERS = sorted(HERE.glob("storage-*"))
-FILES = [path for folder in FOLDERS for path in sorted(folder.glob(f"*/*{SUFFIX}"))]
+FILES = [path for folder in FOLDERS for path in sorted(folder.glob(f"shop/*{SUFFIX}"))]
 
 
 def test_there_are_files_of_every_format() -> None:
@@ -47,8 +49,6 @@ def test_a_citizen_continues_with_all_that_was_stored(path: Path, tmp_path: Path
     reader, replica = PieceReader(file.pieces()), Replica()
     replica.restore(reader.next())
     following = reader.following()
-    if replica.python != PYTHON:
-        pytest.skip(f"its calls are for Python {replica.python}")
     for entry in (*following, *found.entries):
         replica.apply(entry)
     assert replica.digest() == json.loads((path.parents[1] / "expected.json").read_text())[island]
@@ -75,7 +75,7 @@ def test_there_are_backups_of_every_format() -> None:
 
 @pytest.mark.parametrize(
     "path",
-    [path for path in BACKUPS if path.stem in HELD],  # `test_state_files.py` reads the others
+    [path for path in BACKUPS if path.stem == "shop"],  # `test_state_files.py` reads "diaries"
     ids=lambda path: "-".join(path.parts[-2:]),
 )
 def test_a_backup_is_read_whole(path: Path) -> None:
@@ -84,8 +84,6 @@ def test_a_backup_is_read_whole(path: Path) -> None:
         reader = PieceReader(map(memoryview, list(file.content())))
     replica.restore(reader.next())
     following = reader.following()
-    if replica.python != PYTHON:
-        pytest.skip(f"its calls are for Python {replica.python}")
     for entry in following:
         replica.apply(entry)
     assert replica.digest() == json.loads((path.parent / "expected.json").read_text())[path.stem]
@@ -101,7 +99,7 @@ def test_there_are_archives_of_every_format() -> None:
 
 @pytest.mark.parametrize(
     "path",
-    [path for path in ARCHIVES if path.name in HELD],  # `test_framed.py` reads the others
+    [path for path in ARCHIVES if path.name == "shop"],  # `test_framed.py` reads format 3
     ids=lambda path: "-".join(path.parts[-2:]),
 )
 def test_an_archive_is_read_whole(path: Path) -> None:
@@ -111,10 +109,7 @@ def test_an_archive_is_read_whole(path: Path) -> None:
         replica.restore(PieceReader(map(memoryview, list(file.content()))).next())
     entries, _ = archive_search.collected(archive_search.entries_after(moment, lambda file: None))
     assert entries
-    try:
-        replica.check(entries)
-    except ClassNeeded as error:
-        pytest.skip(str(error))
+    replica.check(entries)
     for entry in entries:
         replica.apply(entry)
     assert replica.digest() == json.loads((path.parent / "expected.json").read_text())[path.name]
@@ -123,13 +118,33 @@ def test_an_archive_is_read_whole(path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(PYTHON != "3.11", reason="the stored code is for Python 3.11")
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
 def test_an_island_with_a_users_class_continues(folder: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(folder / "bank", tmp_path / name)
-    island = paxos_ray.launch(name, 1, storage=tmp_path)
-    assert island.get("inventory").left("rope") == 2  # type: ignore[attr-defined]
+    launch = partial(paxos_ray.launch, name, 1, storage=tmp_path)
+    stop_after_refusal(launch, name, tmp_path)
+    island = launch()
+    assert island.deploy("inventory", client.Inventory).left("rope") == 2
     if folder.name != "storage-1":
         with island.log(Position(1, 0), timeout_s=60) as log:
             assert next(log).position == Position(1, 1), "it was before the checkpoint"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "source",
+    [path for path in (*BACKUPS, *ARCHIVES) if path.stem == "bank"],
+    ids=lambda path: "-".join(path.parts[-2:]),
+)
+def test_an_island_with_a_users_class_is_restored(source: Path, tmp_path: Path) -> None:
+    def restore(source: Path) -> paxos_ray.Island:
+        return paxos_ray.embed("shop", storage=tmp_path, from_backup=source, hold=False)
+
+    if source.is_dir():
+        source = back_up_after_refusal(restore, source, tmp_path)
+    island = restore(source)
+    try:
+        assert island.deploy("inventory", client.Inventory).left("rope") == 2
+    finally:
+        island.shutdown()

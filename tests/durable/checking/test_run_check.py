@@ -2,10 +2,8 @@
 
 import asyncio
 import logging
-import pickle
 import sys
 from concurrent.futures import wait
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -14,10 +12,10 @@ import paxos_ray
 from paxos_ray import check_runs, testing
 from paxos_ray.durable.checking import api, dry_runs
 from paxos_ray.durable.checking.stored_runs import StoredRuns
-from paxos_ray.machines.classes.deployed_class import PYTHON
 from tests.durable import outside
 from tests.durable.checking.programs import HEAD, Program, no_effects
-from tests.released.groups import adopt
+from tests.released.contents import module_with
+from tests.released.groups import resume
 from tests.released.shop import HERE
 from tests.support.soon import until
 
@@ -365,7 +363,6 @@ def test_large_states_journals_and_values_are_read_and_none_is_stored(
     assert check_and_deploy(island, program(LARGE.replace(old, new)).Job) == keys
 
 
-@pytest.mark.skipif(PYTHON != "3.11", reason="the code was compiled by Python 3.11")
 @pytest.mark.parametrize(
     ("folder", "old", "new", "keys"),
     [
@@ -378,13 +375,11 @@ def test_large_states_journals_and_values_are_read_and_none_is_stored(
 def test_the_runs_of_earlier_releases_are_checked(
     island: Any, monkeypatch: pytest.MonkeyPatch, folder: str, old: str, new: str, keys: set[str]
 ) -> None:
-    adopt(island, "orders", pickle.loads((HERE / folder / "orders.pickle").read_bytes()))
+    file = HERE / folder / "orders.pickle"
+    monkeypatch.setitem(sys.modules, "orders", None)
+    resume(island, file, module_with(file=file).Order)
     island.advance(0)
-    module = ModuleType("orders")
-    monkeypatch.setitem(sys.modules, "orders", module)
-    source = (HERE / folder / "orders.py.txt").read_text().replace(old, new)
-    exec(compile(source, "orders.py", "exec", dont_inherit=True), vars(module))
-    assert check_and_deploy(island, module.Order) == keys
+    assert check_and_deploy(island, module_with(old, new, file).Order) == keys
 
 
 def test_all_runs_are_found_with_few_reads(
