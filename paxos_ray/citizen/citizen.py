@@ -372,6 +372,10 @@ class Citizen:
         if needs_clock and self._wall_clock.correct(self._now, replica.level):
             self._apply()
         writes = self._leads and not self._is_quiescent
+        if writes and replica.python and replica.must_say_python:
+            # Timers run user code even if no client writes.
+            legislator.enqueue(self._now, state.identity.republic, encode_runs(PYTHON))
+            self._apply()
         if writes and state.maintenance.is_due(replica, self._now):
             # A no-op entry advances log time so that timers fire and leases expire.
             legislator.enqueue(self._now, state.identity.republic, encode_pass())

@@ -12,6 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from paxos_ray.citizen.maintenance import new_replica
+from paxos_ray.citizen.old_python import founder_error
 from paxos_ray.citizen.persistence import Persistence
 from paxos_ray.citizen.replay import explain_difference, explain_unusable_state
 from paxos_ray.citizen.snapshots.chunks import SnapshotReader
@@ -19,7 +20,8 @@ from paxos_ray.citizen.snapshots.rows import rows_address_in
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.citizen.state_file import OwnStateFile
 from paxos_ray.core import Entry, Position
-from paxos_ray.machines import ClassNeeded, InvalidSnapshot
+from paxos_ray.machines import InvalidSnapshot
+from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
 from paxos_ray.machines.classes.recorded_failures import FailuresByEntry
 from paxos_ray.machines.values.reprs import escaped_lines
 from paxos_ray.storage.copy_totals import WrongTotals
@@ -149,7 +151,9 @@ def _restore(state: CitizenState, initial: InitialState) -> None:
             _replay(state, initial.entries, {})
         else:
             _replay(state, (*reader.following(), *initial.entries), initial.outcomes or {})
-    except (ClassNeeded, InvalidSnapshot) as error:
+    except ReplayNeedsPython as error:
+        raise founder_error(error) from None
+    except InvalidSnapshot as error:
         raise StorageError("the state", explain_unusable_state(error)) from None
     applied = state.applied_log.replica.applied
     if applied < initial.upto:

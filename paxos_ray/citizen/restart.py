@@ -13,14 +13,16 @@ from itertools import chain
 from typing import NamedTuple
 
 from paxos_ray.citizen.changed_rows import ChangedRows
+from paxos_ray.citizen.old_python import restart_error
 from paxos_ray.citizen.replay import Replayed, explain_unusable_state, read_with_applied, replay_log
 from paxos_ray.citizen.snapshots.chunks import PieceReader
 from paxos_ray.citizen.state import CitizenState
 from paxos_ray.core import Entry
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.messages import Kept
-from paxos_ray.machines import ClassNeeded, InvalidSnapshot
+from paxos_ray.machines import InvalidSnapshot
 from paxos_ray.machines.classes.deployed_class import PYTHON
+from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
 from paxos_ray.serving.history import restore_history
 from paxos_ray.storage.applied import AppliedRecord
 from paxos_ray.storage.copy_totals import check_totals
@@ -128,7 +130,11 @@ class Restart:
             if earlier is None or earlier.python != PYTHON:
                 accepted = () if stored.register is None else stored.register.entries
                 state.applied_log.replica.check(chain(entries(), accepted))
-        except (ClassNeeded, InvalidSnapshot) as error:
+        except ReplayNeedsPython as error:
+            assert stored.government is not None
+            citizens = None if state.surroundings.is_guest else len(stored.government.citizens)
+            raise restart_error(error, file.path, state.settings.island, citizens) from None
+        except InvalidSnapshot as error:
             raise StorageError(file.path, explain_unusable_state(error)) from None
         # A user can accept a replay that differs from the original execution. This applies to a
         # single start, not to Ray's restarts after a crash.

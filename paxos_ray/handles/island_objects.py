@@ -121,6 +121,10 @@ class IslandObjects:
             InvalidArguments: The constructor arguments cannot be pickled or unpickled.
             TooLarge: The arguments are larger than the class allows.
             CannotSnapshot: The object's state cannot be pickled.
+            ClassNeeded: The object is from another Python version, and its state contains
+                instances of a class that `cls` no longer refers to.
+            UpgradeNeeded: Its state contains functions from another Python version, and the island
+                keeps its feature level.
 
         Warns:
             NotDeterministic: A method uses a clock, random numbers or a remote call.
@@ -148,6 +152,12 @@ class IslandObjects:
         class can count as changed after you upgrade pydantic or attrs, or if one of its constants
         is a list or dict built from a set, since a set's order varies.
 
+        #### Changing Python versions
+
+        An unchanged class is still the same class on another Python version. If it was stored
+        without its source text, as by release 0.18, `deploy` adds the text. On another version,
+        such an object rejects calls until you pass its unchanged class to `deploy`.
+
         #### Class sharing
 
         To save memory, objects deployed by the same process share their class on each citizen. An
@@ -174,7 +184,8 @@ class IslandObjects:
         All citizens upgrade the object at the same log position. Its attributes are carried over as
         far as pickling allows, and `__setstate__` is called if the class defines it. Declared
         fields are matched by name. So are enum members, unless their values contain functions or
-        classes. If the object already has this class, nothing happens.
+        classes. If the object already has this class, even from another Python version, its state
+        stays as it is and `migrate` does not run.
 
         By default, a warning is logged if the object reverts to an earlier class, or if it has
         already had a migration with the same name.
@@ -201,10 +212,12 @@ class IslandObjects:
             WrongKind: The name belongs to another kind of object.
             InvalidArgument: An argument is invalid.
             InvalidArguments: `migrate` is not a function or cannot be pickled.
-            CannotSnapshot: The object's state cannot be pickled, or it was restored with calls
-                that only another Python version can replay.
-            ClassNeeded: The state contains a class or function that was compiled by another Python
-                version and that `cls` does not refer to by name.
+            CannotSnapshot: The object's state cannot be pickled.
+            ClassNeeded: `migrate` would run, but the stored class is from another Python version
+                and cannot be compared with `cls`, usually because it has no source text. Pass the
+                unchanged class to `deploy` once.
+            UpgradeNeeded: The state contains functions from another Python version, and the island
+                keeps its feature level.
 
         Warns:
             NotDeterministic: A method or `migrate` uses a clock, random numbers or a remote call.

@@ -6,8 +6,9 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from paxos_ray.machines.classes.deployed_class import PYTHON, fingerprints_of
+from paxos_ray.machines.classes.upgrade import Comparison
 from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
-from paxos_ray.machines.errors import MigrationChanged
+from paxos_ray.machines.errors import ClassNeeded, MigrationChanged
 from paxos_ray.machines.pickling.migration_identity import migration_name, own_code
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 
@@ -20,12 +21,15 @@ class UpgradeRules(NamedTuple):
     once: bool = False
     downgrade: bool = False
 
-    def keeps_newer_code(self, name: str, cls: type, history: UpgradeHistory) -> bool:
+    def keeps_newer_code(
+        self, name: str, cls: type, history: UpgradeHistory, comparison: Comparison
+    ) -> bool:
         """Return whether the object should keep a newer class that replaced `cls`.
 
         Logs a warning if `cls` was replaced, unless `downgrade` is set.
         """
-        if self.downgrade or set(history.former).isdisjoint(fingerprints_of(cls)):
+        is_former = comparison == "former" or set(history.former) & set(fingerprints_of(cls))
+        if self.downgrade or not is_former:
             return False
         if self.once:
             outcome = "and keeps it. To revert to this code, pass downgrade=True"
@@ -36,6 +40,18 @@ class UpgradeRules(NamedTuple):
             )
         log.warning("%r has newer code than this program's %s, %s", name, cls.__qualname__, outcome)
         return self.once
+
+    def check_certain(
+        self, name: str, cls: type, new: MigrationRecord, history: UpgradeHistory
+    ) -> None:
+        """Raise `ClassNeeded` if a migration would run for a class that may be unchanged."""
+        if not self.once or history.migration(new.name) is None:
+            raise ClassNeeded(
+                f"{name!r} was stored by another Python version, and its class cannot be compared "
+                f"with this {cls.__qualname__}, so the migration {new.name} might run a second "
+                f"time. Nothing was upgraded. Call island.deploy({name!r}, {cls.__qualname__}) "
+                "once, with the class as it was stored. After that, upgrade works as usual"
+            )
 
     def check_migration(
         self, name: str, new: MigrationRecord, history: UpgradeHistory, is_new_class: bool

@@ -15,7 +15,7 @@ from paxos_ray.island.archives.history import (
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.values.checks import flag
 from paxos_ray.storage.archives.layout import folders
-from paxos_ray.storage.archives.writer import folder_to_continue, last_launch_in
+from paxos_ray.storage.archives.writer import folder_to_continue, last_launch_in, next_number
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.paths import is_same
@@ -81,16 +81,19 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
         stored = filter(None, (decode_options(file.about) for file in plan.returning))
         kept_level = max((each.kept_level for each, _ in stored), default=0)
         settings = replace(settings, kept_level=kept_level)
-    folder = None
+    archive_folder = None
     # An island with too few files is recovered, which gives it a new cluster ID and a new
     # directory.
     if plan is not None and plan.enough and settings.archive is not None:
         reach = end_of(last_launch, history, plan)
-        folder = (
-            folder_to_continue(settings.archive, plan.republic, last_launch, reach),
-            plan.republic,
-        )
-    return replace(settings, launch=launch, python=PYTHON, archive_folder=folder, history=history)
+        if options is None or options[0].python in ("", PYTHON):
+            folder = folder_to_continue(settings.archive, plan.republic, last_launch, reach)
+        else:  # no Python could replay a log that mixes the calls of two
+            folder = next_number(folders(settings.archive))
+        archive_folder = folder, plan.republic
+    return replace(
+        settings, launch=launch, python=PYTHON, archive_folder=archive_folder, history=history
+    )
 
 
 def _warn_of_changes(last: Settings, settings: Settings) -> None:

@@ -10,6 +10,7 @@ from itertools import chain, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
+from paxos_ray.citizen.old_python import is_founder_error, restore_error
 from paxos_ray.core.log import ENTRY_HEFT, Entry, heft
 from paxos_ray.core.position import Position
 from paxos_ray.core.retirement import EPOCH, next_epoch
@@ -111,7 +112,10 @@ def saved_state(
                 deque(_reported(file, "checked", report), maxlen=0)
             yield file
 
-    with _intact_state(url, point, checked) as (file, point):
+    with (
+        _intact_state(url, point, checked) as (file, point),
+        _with_commands(url, file.backup.island, at),
+    ):
         origin = _origin_of(file, secret)
 
         def following() -> Iterator[tuple[Entry, FailedCalls | None]]:
@@ -140,6 +144,17 @@ def saved_state(
 
         with closing(_reported(file, "read", report)) as parts:
             yield SavedState(with_entries(), values_folder, parts, was_encrypted)
+
+
+@contextmanager
+def _with_commands(url: str, island: str, at: datetime | Position | None) -> Iterator[None]:
+    """Say what to do if the first citizen finds calls that only another Python can replay."""
+    try:
+        yield
+    except StorageError as error:
+        if is_founder_error(error):
+            raise restore_error(error, url, island, at) from None
+        raise
 
 
 @contextmanager

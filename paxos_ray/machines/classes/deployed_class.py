@@ -58,6 +58,9 @@ class DeployedClass:
     It holds no object state, so several objects can share it (see `class_cache`).
     """
 
+    needs_level = False
+    """Whether an upgrade from this class failed only because of the island's feature level."""
+
     def __init__(self, fingerprint: str, packed: bytes, *, guarded: bool = False) -> None:
         """Load the result of `pack_for_deployment`, or raise `InvalidClass`.
 

@@ -34,7 +34,9 @@ from paxos_ray.machines.errors import (
     format_error,
     island_full,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import Catalogue
+from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.replies import ERROR, RESULT, Reply
 
@@ -84,6 +86,10 @@ class DeployedObject:
         """See `Checkpoints.size_bytes`."""
         return self.checkpoints.size_bytes
 
+    def describe(self) -> dict[str, Any]:
+        """Return `DeployedClass.about`, plus whether the class was stored without its text."""
+        return self.code.about | ({"is_bare": True} if has_bare_bytecode(self.code.packed) else {})
+
     # -- deployment and upgrades --------------------------------------------------------------
 
     @classmethod
@@ -112,6 +118,8 @@ class DeployedObject:
         finally:
             code.restore_constants()
         new.checkpoints.large |= self.checkpoints.large or process is not None
+        if context.level >= Feature.FUNCTION_TEXT and code.fingerprint == self.code.fingerprint:
+            new._tick_disabled = self._tick_disabled
         with context.about(self.name):
             if process is None:
                 runner = new._local_runner()

@@ -1,9 +1,10 @@
-"""Objects whose code was compiled by a different Python version.
+"""Objects whose code was compiled by a different Python version and has no source text.
 
 This can happen when an island is restored from storage. Such objects keep their state but reject
 calls until a program redeploys their class.
 """
 
+import logging
 from typing import Any, NoReturn
 
 from paxos_ray.core.position import Position
@@ -14,9 +15,26 @@ from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.services import ObjectServices
 from paxos_ray.machines.classes.timers import Timers
+from paxos_ray.machines.classes.upgrade import needed_functions
 from paxos_ray.machines.context import Context
-from paxos_ray.machines.errors import CannotSnapshot, ClassNeeded
+from paxos_ray.machines.errors import CannotSnapshot, ClassNeeded, InvalidSnapshot
+from paxos_ray.machines.pickling.migration_identity import short_name
 from paxos_ray.machines.pickling.structural_digest import structural_digest
+from paxos_ray.machines.pickling.unpickling import CODE_MARK
+from paxos_ray.machines.values.reprs import escaped_lines
+
+log = logging.getLogger("paxos_ray")
+
+
+class ReplayNeedsPython(ClassNeeded):
+    """Stored calls ran on version `python`, and could have other results on this one."""
+
+    def __init__(self, python: str) -> None:
+        super().__init__(
+            f"it contains calls to replicated classes that only Python {python} can repeat, and "
+            f"this is Python {PYTHON}"
+        )
+        self.python = python
 
 
 class MissingClass(DeployedClass):
@@ -47,6 +65,19 @@ class ObjectWithoutClass(DeployedObject):
         self.timers = Timers(snapshot.get("timers", ()))
         self.was_due: int | None = snapshot.get("due")
         """When the object was next due, as of the snapshot."""
+
+    def describe(self) -> dict[str, Any]:
+        """Return the class's description, plus `DeployedClass.needs_level`."""
+        return self.code.about | {"needs_level": self.code.needs_level}
+
+    def check_journal(self) -> None:
+        """Raise `ReplayNeedsPython` if the snapshot has calls after its checkpoint.
+
+        An object that was already waiting is exempt, because release 0.18 started such islands.
+        """
+        snapshot = self._snapshot
+        if snapshot["journal"] and not snapshot.get("broken") and "missed" not in snapshot:
+            raise ReplayNeedsPython(self.code.python)
 
     def _check_call(self, method: str, arguments: tuple[Any, ...], query: bool) -> NoReturn:
         raise self.needs_class()
@@ -109,6 +140,40 @@ def restored(
 
     If its code cannot run here, the object waits for its class to be redeployed.
     """
-    if type(snapshot) is dict and snapshot.get("python", PYTHON) != PYTHON:
-        return ObjectWithoutClass(name, snapshot, services)
-    return DeployedObject.restored(name, snapshot, classes, services)
+    if type(snapshot) is not dict or snapshot.get("python", PYTHON) == PYTHON:
+        return DeployedObject.restored(name, snapshot, classes, services)
+    if _has_text(snapshot):
+        try:
+            return DeployedObject.restored(name, snapshot, classes, services)
+        except InvalidSnapshot as error:
+            if _is_missing_module(error):  # other citizens may have it, and would run the object
+                raise
+            log.warning("%s. Deploy its class again", escaped_lines(str(error)))
+    return ObjectWithoutClass(name, snapshot, services)
+
+
+def _has_text(snapshot: dict[str, Any]) -> bool:
+    """Return whether an object from another Python can continue here without its program.
+
+    An object that waits on one citizen must wait on all of them, including any on release 0.18.
+    """
+    is_waiting = "missed" in snapshot
+    if is_waiting or snapshot["journal"] or not has_stored_text(snapshot["python"]):
+        return False
+    values = [snapshot["checkpoint"], *(t.payload for _, t in Timers(snapshot.get("timers", ())))]
+    # A deployment also replaces the methods of the classes that arrived with values.
+    missing = (name for value in values if CODE_MARK in value for name in needed_functions(value))
+    return not needed_functions(snapshot["class"]) and all(
+        "." not in short_name(n) for n in missing
+    )
+
+
+def has_stored_text(python: str) -> bool:
+    """Return whether a release that stores text runs on this Python version."""
+    return tuple(map(int, python.split("."))) >= (3, 14)
+
+
+def _is_missing_module(error: BaseException | None) -> bool:
+    while error is not None and not isinstance(error, ImportError):
+        error = error.__context__
+    return error is not None

@@ -13,6 +13,7 @@ from paxos_ray.machines.classes.checkpoints import ObjectState
 from paxos_ray.machines.classes.deployed_class import PYTHON, DeployedClass
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.timers import TimerOrder, Timers
+from paxos_ray.machines.classes.upgrade import has_same_code, needed_functions
 from paxos_ray.machines.errors import ClassNeeded, InvalidClass, format_error
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.annotations import signature_of
@@ -35,6 +36,8 @@ class StateMigration:
         self._new, self._old, self._by_name = new.code, old.code, level >= Feature.FIELDS_BY_NAME
         self._catalogue, self._old_catalogue = new.catalogue, old.catalogue
         self._shares = level >= Feature.SHARED_CLASSES
+        self._has_stubs = level >= Feature.FUNCTION_TEXT
+        self._is_same_code = self._has_stubs and new.code.fingerprint == old.code.fingerprint
         self._sent = {(module, name): packed for module, name, packed in others}
         self._names = dict.fromkeys((*new.catalogue.names(), *self._sent))
         self._old_layouts = layouts_in(old.code.packed) if self._by_name else {}
@@ -111,9 +114,11 @@ class StateMigration:
         """Return the class that replaces the old class `key`."""
         if key == self._old.key:
             return self._new.cls
+        if self._is_change_held_back(key, packed):
+            del self._sent[key], self._names[key]
         if (match := self._match(key)) is not None:
             return self._new_class(match)
-        catalogue, old = self._catalogue, self._old_class(key)
+        catalogue, old = self._catalogue, self._old_class(key, packed)
         if self._shares and packed:
             # Reload the class so that it refers to the same classes as it would after a snapshot.
             for referenced in layouts_in(packed):
@@ -128,7 +133,22 @@ class StateMigration:
             self._orphans[cls] = key
         return cls
 
-    def _successor_below_level_8(self, key: Key, _: bytes) -> type | None:
+    def _is_change_held_back(self, key: Key, packed: bytes) -> bool:
+        """Return whether an arrived class has changed, although the object's class has not.
+
+        The change takes effect with the next real upgrade, whose `migrate` may be written for it.
+        """
+        return (
+            self._is_same_code
+            and self._old.python == PYTHON
+            and key in self._sent
+            and self._catalogue.get(key) is None
+            and bool(packed)
+            and not needed_functions(packed)
+            and not has_same_code(packed, self._sent[key])
+        )
+
+    def _successor_below_level_8(self, key: Key, packed: bytes) -> type | None:
         if key == self._old.key:
             return self._new.cls
         catalogue = self._catalogue
@@ -136,7 +156,7 @@ class StateMigration:
             return catalogue.get(found)
         if (found := _same_name(key, self._sent)) is not None:
             return catalogue.load(self._sent[found])
-        return self._old_class(key)
+        return self._old_class(key, packed)
 
     def _match(self, key: Key) -> Key | None:
         """Return the new program's name for the old class `key`, or None if uncertain."""
@@ -179,10 +199,13 @@ class StateMigration:
             return catalogue.load(self._sent[key])
         return catalogue.get(key) or self._new.cls
 
-    def _old_class(self, key: Key) -> type | None:
+    def _old_class(self, key: Key, packed: bytes) -> type | None:
         """Return the old class, or None if its code is in the pickle. Raises `Refused`."""
         if self._old.python == PYTHON:
             return self._old_catalogue.get(key)
+        if packed and self._has_stubs:
+            return None
+        self._old.needs_level |= bool(packed)
         raise Refused(
             ClassNeeded(
                 f"the state contains instances of {'.'.join(key)}, whose code was compiled by "
@@ -202,7 +225,8 @@ class StateMigration:
 
     def _find(self, module: str, name: str) -> Any:
         old, new = self._old, self._new
-        if old.python != PYTHON and makes_code(module, name):
+        if old.python != PYTHON and makes_code(module, name) and not self._has_stubs:
+            old.needs_level = True
             raise Refused(
                 ClassNeeded(
                     "the state contains a function or a class whose code was compiled by Python "

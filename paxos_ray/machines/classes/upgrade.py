@@ -4,10 +4,12 @@
 """
 
 import sys
+from collections.abc import Set
 from contextlib import nullcontext, suppress
 from io import BytesIO
 from typing import Any, Literal, NamedTuple
 
+from paxos_ray.machines.classes.decorators import methods_of
 from paxos_ray.machines.classes.deployed_class import (
     PYTHON,
     DeployedClass,
@@ -27,11 +29,18 @@ from paxos_ray.machines.pickling.by_value import (
 )
 from paxos_ray.machines.pickling.fingerprint import fingerprint as fingerprint_of
 from paxos_ray.machines.pickling.layouts import layouts_in
+from paxos_ray.machines.pickling.missing_code import missing_functions
 from paxos_ray.machines.pickling.structural_digest import differences, examine_class
+from paxos_ray.machines.pickling.text_fingerprint import text_fingerprint
 from paxos_ray.machines.pickling.user_modules import including_package_of
 
-Comparison = Literal["same", "moved", "different"]
-"""How a class relates to the deployed one. `moved` is the same code in other modules."""
+Comparison = Literal["same", "moved", "different", "former", "unknown"]
+"""How a class relates to the deployed one.
+
+`moved` is the same code, which the object must still load, for example from other modules. `former`
+is different code that the object had before. `unknown` occurs only after a change of Python.
+Release 0.18 treats the last two as `different`.
+"""
 
 
 class Successor(NamedTuple):
@@ -104,11 +113,15 @@ def _aliases(cls: type, companions: Classes) -> Classes:
     return tuple(aliases)
 
 
-def other_code(name: str, present: DeployedClass, packed: bytes) -> AlreadyDeployed:
-    """Build the error for deploying a different class under an existing object's name."""
-    difference = "it is not the class that was deployed"
+def difference_from(present: DeployedClass, packed: bytes) -> str:
+    """Describe how a pickled class differs from the deployed one."""
     with suppress(Exception):  # all releases must reply alike, however broken the class is
-        difference = differences(present.cls, load_class(packed))
+        return differences(present.cls, load_class(packed))
+    return "it is not the class that was deployed"
+
+
+def other_code(name: str, difference: str) -> AlreadyDeployed:
+    """Build the error for deploying a different class under an existing object's name."""
     return AlreadyDeployed(
         f"{name!r} has other code: {difference}. To put the new code under its state, call "
         f"island.upgrade({name!r}, …)"
@@ -120,21 +133,65 @@ def compare(
 ) -> Comparison:
     """Compare a class with an object's current class, `present`, given its `catalogue`.
 
-    A different stored fingerprint does not prove that the classes differ, because release 0.3 gave
-    some classes a different fingerprint in each process. Both classes are therefore loaded and
-    compared again. Use this only in queries, because the result may depend on installed library
-    versions.
+    A different stored fingerprint does not prove that the classes differ: it may come from another
+    Python, or from release 0.3, which gave some classes a different fingerprint in each process.
+    Both classes are therefore loaded and compared again. Use this only in queries, because the
+    result may depend on installed library versions.
     """
-    if present.python != PYTHON:
-        return "different"
+    is_loaded = present.python == PYTHON
     if present.fingerprint != fingerprint:
         try:
-            if _loaded_fingerprint(present.packed) != _loaded_fingerprint(packed):
-                return "different"
+            comparison = _compare_code(present, packed)
         except Exception:  # noqa: BLE001 - an upgrade says why the class cannot be loaded
-            return "different"
+            comparison = "different" if is_loaded else "unknown"
+        if comparison != "same":
+            return comparison
     known = catalogue.former.keys()
-    return "same" if known >= moved_classes(present, packed) else "moved"
+    return "same" if is_loaded and known >= moved_classes(present, packed) else "moved"
+
+
+def _compare_code(present: DeployedClass, packed: bytes) -> Comparison:
+    is_loaded = present.python == PYTHON
+    if is_loaded or not needed_functions(present.packed):
+        if has_same_code(present.packed, packed):
+            return "same"
+        old, new = text_fingerprint(present.packed), text_fingerprint(packed)
+        if is_loaded and not old.is_recompiled and not new.is_recompiled:
+            return "different"
+        if old.full and new.full:
+            if old.full == new.full:
+                return "same"
+            return "unknown" if old.certain == new.certain else "different"
+    cls = load_class(packed)
+    is_alike = cls.__qualname__ == present.name and _own_methods(cls) <= present.methods.items()
+    return "unknown" if is_alike else "different"
+
+
+def _own_methods(cls: type) -> Set[tuple[str, bool]]:
+    """Return `methods_of` a class, except the standard library's, which vary between versions."""
+    return {
+        (name, is_query)
+        for name, is_query in methods_of(cls).items()
+        if str(getattr(cls, name).__module__).partition(".")[0] not in sys.stdlib_module_names
+    }
+
+
+def needed_functions(packed: bytes) -> list[str]:
+    """Return a pickle's `missing_functions`, except those that only compute annotations."""
+    return [name for name in missing_functions(packed) if not name.endswith("__annotate__")]
+
+
+def text_digest(packed: bytes) -> str:
+    """Return a digest of a pickled class that is the same on every Python, or "" if it has none."""
+    try:
+        return text_fingerprint(packed).full
+    except Exception:  # noqa: BLE001 - loading runs the user's code
+        return ""
+
+
+def has_same_code(one: bytes, other: bytes) -> bool:
+    """Return whether two pickles from this Python version contain the same class."""
+    return _loaded_fingerprint(one) == _loaded_fingerprint(other)
 
 
 def _loaded_fingerprint(packed: bytes) -> str:

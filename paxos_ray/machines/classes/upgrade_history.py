@@ -14,7 +14,11 @@ class MigrationRecord(NamedTuple):
 
 
 class UpgradeHistory(NamedTuple):
-    """The fingerprints of an object's former classes, and the latest migration with each name."""
+    """The fingerprints of an object's former classes, and the latest migration with each name.
+
+    Since `Feature.FUNCTION_TEXT`, `former` also has each class's `text_digest`, which identifies it
+    on other Python versions.
+    """
 
     former: tuple[str, ...] = ()
     migrations: tuple[MigrationRecord, ...] = ()
@@ -24,8 +28,9 @@ class UpgradeHistory(NamedTuple):
         return next((each for each in self.migrations if each.name == name), None)
 
     def with_class(self, old: str, new: str) -> UpgradeHistory:
-        """Return the history after fingerprint `new` replaces `old`."""
-        return self._replace(former=tuple(each for each in (*self.former, old) if each != new))
+        """Return the history after fingerprint `new` replaces `old`, which may be empty."""
+        former = dict.fromkeys((*self.former, old))
+        return self._replace(former=tuple(each for each in former if each not in (new, "")))
 
     def with_migration(self, record: MigrationRecord) -> UpgradeHistory:
         """Return the history with this migration recorded."""

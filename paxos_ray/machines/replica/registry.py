@@ -16,7 +16,14 @@ from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.missing_class import ObjectWithoutClass, restored
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.services import ObjectServices
-from paxos_ray.machines.classes.upgrade import Successor, compare, moved_classes, other_code
+from paxos_ray.machines.classes.upgrade import (
+    Successor,
+    compare,
+    difference_from,
+    moved_classes,
+    other_code,
+    text_digest,
+)
 from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 from paxos_ray.machines.context import ClockSetting, Context, Reading
 from paxos_ray.machines.errors import (
@@ -32,6 +39,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.level import LEVEL, Feature
 from paxos_ray.machines.machine import Change, Machine
 from paxos_ray.machines.operations import KEYED, REGISTRY, Operation, kind_in_name, runs_code
+from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys
 from paxos_ray.machines.replica.kinds import KINDS, NEED_DEPLOYMENT, NEED_ROOM, new
 from paxos_ray.machines.replica.message_router import MessageRouter
@@ -398,7 +406,7 @@ class ObjectRegistry:
                 raise existing.needs_class()
             if existing.code.fingerprint == fingerprint:
                 return Reply(OK, False)
-            raise other_code(name, existing.code, packed)
+            raise other_code(name, difference_from(existing.code, packed))
         check_quota(context)
         guarded = context.level >= Feature.CONSTANT_GUARD
         code = self._classes.load(fingerprint, packed, guarded=guarded)
@@ -416,11 +424,15 @@ class ObjectRegistry:
         existing = self._existing_deployed(name)
         fingerprint = existing.code.fingerprint
         if fingerprint == successor.fingerprint and not isinstance(existing, ObjectWithoutClass):
-            if context.level < Feature.FIELDS_BY_NAME or not moved_classes(
+            gains_text = context.level >= Feature.FUNCTION_TEXT and (
+                has_bare_bytecode(existing.code.packed) and not has_bare_bytecode(successor.packed)
+            )
+            has_moved = context.level >= Feature.FIELDS_BY_NAME and moved_classes(
                 existing.code, successor.packed
-            ):
+            )
+            if not gains_text and not has_moved:
                 return Reply(OK, False)
-            successor = successor._replace(migrate=b"")  # only module names change
+            successor = successor._replace(migrate=b"")  # the code stays the same
         elif fingerprint != present:
             raise AlreadyDeployed(
                 f"{name!r} was upgraded to another {existing.code.name} at the same time: look "
@@ -433,6 +445,9 @@ class ObjectRegistry:
         if upgraded is not None:
             if context.level >= Feature.UPGRADE_HISTORY:
                 upgraded.upgrades = existing.upgrades.with_class(fingerprint, successor.fingerprint)
+            if context.level >= Feature.FUNCTION_TEXT and fingerprint != successor.fingerprint:
+                old, new = text_digest(existing.code.packed), text_digest(successor.packed)
+                upgraded.upgrades = upgraded.upgrades.with_class(old, new)
             self._retire(name)
             self._add(name, DEPLOYED, upgraded)
         return reply
@@ -486,11 +501,14 @@ class ObjectRegistry:
                 if name not in self._kinds:
                     raise unknown_object(name)
                 deployed = self._deployed.get(name)
-                description = {} if deployed is None else deployed.code.about
+                description = {} if deployed is None else deployed.describe()
                 return {"kind": self._kinds[name], **description}
             case "compare", (str(name), str(fingerprint), bytes(packed)):
                 existing = self._existing_deployed(name)
-                return compare(existing.code, existing.catalogue, fingerprint, packed)
+                comparison = compare(existing.code, existing.catalogue, fingerprint, packed)
+                former = existing.upgrades.former
+                is_former = comparison == "different" and former and text_digest(packed) in former
+                return "former" if is_former else comparison
             case "upgrades", (str(name),):
                 existing = self._existing_deployed(name)
                 if isinstance(existing, ObjectWithoutClass):  # any code for this Python will do
@@ -719,22 +737,14 @@ class ObjectRegistry:
         deployed = self._deployed.get(name)
         return deployed.digest() if deployed is not None else self._machines[name].snapshot()
 
-    def missed_by(self, stamp: int) -> bool:
-        """Return whether an object whose code cannot run here had work due at `stamp`.
-
-        The work can be a timer, a `tick` or a message.
-        """
-        if self.messages.is_held:  # releasing counts as running code (see `sends_to_code`)
+    def has_code_due(self, stamp: int) -> bool:
+        """Return whether a deployed object has a timer, a `tick` or a message due at `stamp`."""
+        if self.messages.is_held or not self._deployed:  # for releasing, see `sends_to_code`
             return False
-        waiting = [
-            deployed
-            for deployed in self._deployed.values()
-            if isinstance(deployed, ObjectWithoutClass)
-        ]
-        targets = self.messages.waiting.targets_by(stamp) if waiting else []
-        return any(
-            deployed.name in targets or (deployed.was_due is not None and deployed.was_due <= stamp)
-            for deployed in waiting
+        dues = [self._alarms.due.get(name) for name in self._deployed]
+        dues += [deployed.was_due for deployed in self.without_class.values()]
+        return any(due is not None and due <= stamp for due in dues) or any(
+            name in self._deployed for name in self.messages.waiting.targets_by(stamp)
         )
 
     def timers(self) -> dict[str, Any]:

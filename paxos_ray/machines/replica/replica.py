@@ -1,5 +1,6 @@
 """The replica: all replicated state as of one log position."""
 
+import math
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
@@ -12,10 +13,11 @@ from paxos_ray.core.renamed import formerly_promise
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.machines.classes.deployed_object import DeployedObject
+from paxos_ray.machines.classes.missing_class import ReplayNeedsPython
 from paxos_ray.machines.classes.recorded_failures import Failures
 from paxos_ray.machines.classes.services import ObjectServices
 from paxos_ray.machines.context import ClockSetting, Context, Event, Reading
-from paxos_ray.machines.errors import ClassNeeded, InvalidSnapshot, Malformed, describe
+from paxos_ray.machines.errors import InvalidSnapshot, Malformed, describe
 from paxos_ray.machines.level import FIRST, LEVEL, Feature
 from paxos_ray.machines.machine import Change
 from paxos_ray.machines.operations import (
@@ -232,22 +234,25 @@ class Replica:
         return not is_known and self.level >= Feature.STORED_KEYS
 
     def check(self, entries: Iterable[Entry]) -> None:
-        """Raise `ClassNeeded` if these entries require a different Python version.
+        """Raise `ReplayNeedsPython` if the state or these entries need another Python version.
 
         Entries that are already applied are ignored.
         """
+        for deployed in self._objects.without_class.values():
+            deployed.check_journal()
         python = self.python
         for entry in entries:
-            if entry.position > self.applied and python not in ("", PYTHON):
-                if self._objects.missed_by(entry.stamp):
-                    raise ClassNeeded(_python_needed(python))
-            if entry.position > self.applied and type(entry.body) is bytes:
+            if entry.position <= self.applied:
+                continue
+            if type(entry.body) is bytes:
                 with suppress(Malformed):
                     decoded = decode(entry.body)
                     if isinstance(decoded, Runs):
                         python = decoded.python
                     elif isinstance(decoded, Batch):
                         _check_code(decoded.operations, python)
+            if python not in ("", PYTHON) and self._objects.has_code_due(entry.stamp):
+                raise ReplayNeedsPython(python)
 
     @property
     def actor_stores(self) -> Mapping[str, ActorStore]:
@@ -255,8 +260,14 @@ class Replica:
         return self._objects.messages.stores
 
     def objects_needing_python(self) -> list[tuple[str, str, str]]:
-        """Return the name, class name and Python version of each object that needs its class."""
+        """Return the name, class name and Python version of each object that needs its class.
+
+        The island keeps its feature level for these objects. The list is therefore empty while the
+        redeployment of one of them waits for the next level.
+        """
         waiting = sorted(self._objects.without_class.items())
+        if self.level < Feature.FUNCTION_TEXT and any(each.code.needs_level for _, each in waiting):
+            return []
         return [(name, deployed.code.name, deployed.code.python) for name, deployed in waiting]
 
     def hold(self) -> None:
@@ -318,11 +329,16 @@ class Replica:
         """Return the names of objects and actor groups with pending timers or messages."""
         return self._objects.pending()
 
-    def renew(self) -> None:
-        """Checkpoint all deployed objects so other Python versions can read the next snapshot."""
+    def renew(self, max_bytes: float = math.inf) -> None:
+        """Checkpoint the deployed objects so other Python versions can read the next snapshot.
+
+        Objects that do not fit in a total of `max_bytes` are skipped.
+        """
         for name, kind in self.objects().items():
-            if kind == DEPLOYED and self.deployed(name).checkpoints.journal:
-                self.deployed(name).renew()
+            if kind == DEPLOYED and (deployed := self.deployed(name)).checkpoints.journal:
+                if deployed.size_bytes <= max_bytes:
+                    max_bytes -= deployed.size_bytes
+                    deployed.renew()
 
     def query(self, object: str, method: str, arguments: tuple[Any, ...] = ()) -> Any:
         """Query the named object and return a copy of the result.
@@ -660,18 +676,11 @@ class Replica:
 
 
 def _check_code(operations: Sequence[Operation], python: str) -> None:
-    """Raise `ClassNeeded` if these operations ran user code on another Python version."""
+    """Raise `ReplayNeedsPython` if these operations ran user code on another Python version."""
     if python not in ("", PYTHON) and any(
         runs_code(without_key(operation)) or sends_to_code(operation) for operation in operations
     ):
-        raise ClassNeeded(_python_needed(python))
-
-
-def _python_needed(python: str) -> str:
-    return (
-        f"the log contains calls to deployed objects that only Python {python} can repeat, and "
-        f"this is Python {PYTHON}. Start the island once with Python {python}, then shut it down"
-    )
+        raise ReplayNeedsPython(python)
 
 
 def _digests(parts: dict[str, Any], level: int) -> Generator[None, None, dict[str, str]]:

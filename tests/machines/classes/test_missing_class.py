@@ -1,23 +1,29 @@
 """An object whose code was compiled by another Python waits until its class is deployed again."""
 
 import pickle
-from collections import defaultdict
 from typing import Any
 
+import cloudpickle
 import pytest
 
 from paxos_ray.machines import (
     LEVEL,
     CannotSnapshot,
     ClassNeeded,
+    InvalidClass,
     Replica,
     encode_pass,
     encode_raise,
     encode_runs,
     value_of,
 )
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.pickling import by_value
+from paxos_ray.machines.pickling.by_value import pack
+from paxos_ray.machines.pickling.fingerprint import fingerprint
+from paxos_ray.machines.pickling.stored_code import has_bare_bytecode
 from paxos_ray.machines.replica import replica
-from tests.machines.classes.upgrades import HOOKS, follow, move, wake
+from tests.machines.classes.upgrades import HOOKS, follow, move, of_another_python, upgrade, wake
 from tests.machines.programs import FIRST, SECOND, program
 from tests.machines.shop import Shop, deployment
 from tests.machines.users import Reminders
@@ -61,29 +67,66 @@ def test_classes_in_the_state_are_those_of_the_new_program(shop: Shop) -> None:
     shop.call("place", first.Order(1))
     move(shop)
     second = program(SECOND, "__main__")
-    order = vars(second).pop("Order")
-    with pytest.raises(ClassNeeded, match=r"instances of stall\.Order.*have Stall refer to that"):
-        wake(shop, second.Stall)
-    with pytest.raises(ClassNeeded, match="compiled by Python"):
-        shop.ask("read")
-    second.Order = order
     wake(shop, second.Stall, lambda stall: stall.orders.append(stall.orders[0].total()))
     assert shop.ask("read") == [("a", 20)]
     assert shop.replica.deployed("x").state().orders[1] == 100
 
 
 KEEPS = """
-    def keep(self, value):
-        self.items = value
+    def keep(self, factory):
+        import collections
+        self.items = collections.defaultdict(factory)
+    def count(self):
+        self.keep(lambda: 1)
+    def count_later(self):
+        paxos_ray.context().after(10, "keep", lambda: 1)
+    def look_up(self):
+        return self.items["new"]
 """
 
 
-def test_functions_in_the_state_are_never_run(shop: Shop) -> None:
-    shop.deploy(program(FIRST + KEEPS).Stall)
-    shop.call("keep", defaultdict(lambda: 0))
+def move_with_functions(shop: Shop) -> None:
+    """Like `move`, and mark the functions in the state and the timers as compiled there, too."""
+    deployed = shop.replica.deployed("x")
+    deployed.checkpoints.write(of_another_python(deployed.checkpoints.latest))
+    for name, timer in deployed.timers:
+        deployed.timers.set(name, *timer._replace(payload=of_another_python(timer.payload)))
     move(shop)
-    with pytest.raises(ClassNeeded, match="a function or a class whose code was compiled by"):
+
+
+@pytest.mark.parametrize("method", ["count", "count_later"])
+def test_functions_without_text_load_from_their_level(log: Any, method: str) -> None:
+    log.append(encode_raise(Feature.FUNCTION_TEXT - 1, ()))
+    shop = Shop(log)
+    shop.deploy(program(FIRST + KEEPS).Stall)
+    shop.call(method)
+    move_with_functions(shop)
+    assert shop.replica.objects_needing_python()
+    with pytest.raises((ClassNeeded, InvalidClass), match="a function or a class whose code was"):
         wake(shop, program(FIRST + KEEPS).Stall)
+    assert not shop.replica.objects_needing_python(), "it no longer keeps the level"
+    log.append(encode_raise(Feature.FUNCTION_TEXT, ()))
+    assert shop.replica.objects_needing_python()
+    wake(shop, program(FIRST + KEEPS).Stall)
+    log.append(encode_pass(), stamp=10)
+    with pytest.raises(ClassNeeded, match=rf"Stall\.{method}\.<locals>\.<lambda> was compiled"):
+        shop.call("look_up")
+    wake(shop, program(SECOND + KEEPS).Stall, lambda stall: stall.keep(int))
+    assert shop.call("look_up") == 0
+
+
+def test_an_arrived_class_that_the_program_lacks_loads_without_its_methods(shop: Shop) -> None:
+    first = program(FIRST)
+    shop.deploy(first.Stall)
+    shop.call("place", first.Order(1))
+    move_with_functions(shop)
+    second = program(FIRST)
+    del second.Order
+    wake(shop, second.Stall)
+    (order,) = shop.replica.deployed("x").state().orders
+    assert order.number == 1
+    with pytest.raises(ClassNeeded, match=r"Order\.total was compiled by Python 2"):
+        order.total()
 
 
 @pytest.mark.parametrize("renewed", [False, True])
@@ -100,6 +143,9 @@ def test_calls_after_the_checkpoint_are_not_repeated_by_other_code(
         assert shop.call("add", "a", 1) == 3
         return
     move(shop)
+    with pytest.raises(ClassNeeded, match=r"that only Python 2\.7 can repeat"):
+        shop.replica.check(())
+    shop.twin().check(())  # an island that is already running continues
     with pytest.raises(CannotSnapshot, match=r"has 1 calls after the state, which only Python 2"):
         wake(shop, program(FIRST).Stall)
 
@@ -147,18 +193,54 @@ def test_another_python_cannot_repeat_calls_from_the_log(
     assert start().must_say_python
 
 
-def test_the_calls_of_timers_are_not_left_out(shop: Shop) -> None:
+@pytest.mark.parametrize("python", ["2.7", "3.99"], ids=["waiting", "running"])
+def test_the_calls_of_timers_are_not_left_out(shop: Shop, python: str) -> None:
     """Only the other Python can repeat it, even if no client has called."""
     shop.deploy(Reminders)
     shop.call("set", 10, "tea")
     shop.log.append(encode_runs("2.7"))
     since = len(shop.log.entries)
     snapshot: Any = pickle.loads(pickle.dumps(shop.replica.snapshot()))
-    snapshot["objects"]["object"]["x"]["python"] = "2.7"
+    snapshot["objects"]["object"]["x"]["python"] = python
     waits = Replica()
     waits.restore(snapshot)
+    assert bool(waits.objects_needing_python()) is (python == "2.7")
     shop.log.append(encode_pass(), stamp=9)
     waits.check(shop.log.entries[since:])
     shop.log.append(encode_pass(), stamp=10)
     with pytest.raises(ClassNeeded, match=r"only Python 2\.7"):
         waits.check(shop.log.entries[since:])
+
+
+def test_an_object_that_waits_on_one_citizen_waits_on_newcomers(shop: Shop) -> None:
+    shop.deploy(Reminders)
+    snapshot: Any = pickle.loads(pickle.dumps(shop.replica.snapshot()))
+    snapshot["objects"]["object"]["x"] |= {"python": "3.99", "missed": []}
+    newcomer = Replica()
+    newcomer.restore(snapshot)
+    assert newcomer.objects_needing_python() == [("x", "Reminders", "3.99")]
+
+
+def bare(cls: type) -> bytes:
+    """Pickle a class as release 0.18 did."""
+    with by_value._by_value():
+        return cloudpickle.dumps(cls)
+
+
+def test_an_unchanged_class_gains_its_text_from_its_level(log: Any) -> None:
+    log.append(encode_raise(Feature.FUNCTION_TEXT - 1, ()))
+    shop, first = Shop(log), program(FIRST + KEEPS)
+    shop.send(("", "deploy", ("x", fingerprint(first.Stall), bare(first.Stall), pack(((), {})))))
+    shop.call("place", first.Order(1))
+    shop.call("count_later")
+    edited = program(FIRST.replace("return self.number", "return 100") + KEEPS)
+    assert upgrade(shop, edited.Stall, lambda stall: 1 / 0) is False
+    assert shop.replica.query("", "describe", ("x",))["is_bare"]
+    log.append(encode_raise(Feature.FUNCTION_TEXT, ()))
+    digest, timers = shop.replica.digests()["x"], shop.replica.due()
+    assert upgrade(shop, edited.Stall, lambda stall: 1 / 0) is True
+    assert not has_bare_bytecode(shop.replica.deployed("x").code.packed)
+    assert (shop.replica.digests()["x"], shop.replica.due()) == (digest, timers)
+    assert shop.replica.query("", "upgrades", ("x",)) == ((), ())
+    assert shop.call("quote", edited.Order(2)) == 2, "that change waits for a real upgrade"
+    assert upgrade(shop, edited.Stall) is False

@@ -6,6 +6,7 @@ from typing import Any
 
 from paxos_ray.machines import Replica, value_of
 from paxos_ray.machines.classes.upgrade import successor_of
+from paxos_ray.machines.pickling.stored_code import PYTHON
 from tests.machines.shop import Shop
 
 
@@ -40,12 +41,17 @@ HOOKS = """
 """
 
 
+def of_another_python(packed: bytes) -> bytes:
+    """Mark the functions in a pickle as compiled by another Python."""
+    return packed.replace(b"\x8c\x04" + PYTHON.encode(), b"\x8c\x042.77")
+
+
 def move(shop: Shop) -> None:
     """Continue with a snapshot that claims to be of another Python, whose code cannot run here."""
     snapshot: Any = pickle.loads(pickle.dumps(shop.replica.snapshot()))
     for state in snapshot["objects"]["object"].values():
         state["python"] = "2.7"
-        state["class"] = state["class"].replace(b"CodeType", b"NoSuchOp")
+        state["class"] = of_another_python(state["class"])
     shop.log.replica = Replica()
     shop.replica.restore(snapshot)
 
