@@ -1,6 +1,6 @@
 """A client whose Python version differs from the island's.
 
-The client is the Python that PAXOS_RAY_OTHER_PYTHON names. Without that variable, it is this
+The client is the Python that PAXOS_RAY_NEXT_PYTHON names. Without that variable, it is this
 Python with another version number, which exercises the same code but cannot crash.
 """
 
@@ -11,6 +11,8 @@ import sys
 import pytest
 
 from tests.remote_clients.shop import Shop
+from tests.shown import ROOT
+from tests.support.logged_errors import python_path
 
 pytestmark = pytest.mark.slow
 
@@ -80,11 +82,12 @@ assert order.add() == 1
 def test_values_cross_and_code_without_text_fails_with_both_versions(
     tmp_path, gateways, monkeypatch
 ):
-    other = os.environ.get("PAXOS_RAY_OTHER_PYTHON")
+    other = os.environ.get("PAXOS_RAY_NEXT_PYTHON")
     with Shop(tmp_path, gateways) as shop:
         shop.run(WORKER)
         shop.await_note("ready")
         island_version = "{}.{}".format(*sys.version_info)
+        monkeypatch.setenv("PYTHONPATH", python_path(ROOT))
         monkeypatch.setattr(sys, "executable", other or sys.executable)
         shop.finish(CLIENT if other else PRETEND + CLIENT)
         _, raised, *errors = shop.notes

@@ -10,7 +10,6 @@ from paxos_ray.machines.level import Feature
 from tests.machines.classes.upgrades import agree, move, upgrade, wake
 from tests.machines.programs import program
 from tests.machines.shop import Shop
-from tests.support.old_enums import needs_enums_by_value
 
 IMPORTS = """
 import dataclasses, decimal, enum, typing, uuid
@@ -233,7 +232,6 @@ ENUM, FLAG = "class User(enum.Enum):", "class User(enum.Flag):"
         (FLAG, "A = 1; B = 2", "User.A | User.B", "N = 1; A = 2; B = 4", "User.A | User.B"),
     ],
 )
-@needs_enums_by_value
 def test_members_of_enums_go_over_by_name(
     shop: Shop, python: str, kind: str, old: str, kept: str, new: str, expected: str
 ) -> None:
@@ -244,7 +242,6 @@ def test_members_of_enums_go_over_by_name(
     assert shop.ask("read", f"self.kept == {expected}") is True
 
 
-@needs_enums_by_value
 def test_a_stored_member_that_is_gone_is_rejected(shop: Shop) -> None:
     store(shop, ENUM, "User.A", "A = enum.auto(); B = enum.auto()")
     for members in ("B = enum.auto()", "C = enum.auto(); B = enum.auto()"):
