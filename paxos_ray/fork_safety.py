@@ -19,7 +19,7 @@ from enum import Enum, auto
 from functools import cached_property, partial
 from typing import Any
 
-Hook = Callable[[], object]
+type Hook = Callable[[], object]
 
 
 class ForkStep(Enum):

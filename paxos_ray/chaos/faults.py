@@ -21,7 +21,7 @@ from paxos_ray.island.status import CitizenStatus, IslandStatus
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import ClusterTooSmall, NotEnoughCitizens, Superseded, TimedOut
 
-Undo = Callable[..., object]
+type Undo = Callable[..., object]
 """Registers a function and its arguments to be called when the fault ends."""
 
 RPC = "RAY_testing_rpc_failure"

@@ -15,7 +15,7 @@ MAX_OWNERS = 8
 Only one coordinator and its deputy are active at a time. The others have exited.
 """
 
-OwnedCall = tuple[str, RelayedCall]
+type OwnedCall = tuple[str, RelayedCall]
 """A call, preceded by the coordinator that relayed it."""
 
 

@@ -21,10 +21,10 @@ import paxos_ray
 from paxos_ray.cli.exit_codes import CommandError
 from paxos_ray.cli.output.render import say
 
-Serve = Callable[[socket.socket], None]
+type Serve = Callable[[socket.socket], None]
 """Serves on a socket until a signal arrives. Must be picklable."""
 
-ServeApp = Callable[[ASGIApp, socket.socket], None]
+type ServeApp = Callable[[ASGIApp, socket.socket], None]
 
 
 class _Reloader(ChangeReload):  # type: ignore[misc, valid-type, unused-ignore]

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
-Attempt = Callable[[float | None], bool]
+type Attempt = Callable[[float | None], bool]
 """Waits up to the given seconds (None: forever), and returns whether the wait is over."""
 
 wait: Callable[[Attempt, float | None], bool] = operator.call

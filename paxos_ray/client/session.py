@@ -71,7 +71,7 @@ class WriteBatch:
                 response.set_error(OutcomeUnknown(str(error)) if self.repeated else error)
 
 
-Answered = tuple[Response[Any], Reply]
+type Answered = tuple[Response[Any], Reply]
 """A response paired with its reply."""
 
 

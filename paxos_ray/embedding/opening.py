@@ -32,7 +32,7 @@ from paxos_ray.wire.signing import Credentials
 NODE = EMBEDDED_NODE
 """The ID and address of an embedded island's node."""
 
-End = Callable[[str], None]
+type End = Callable[[str], None]
 """See `Surroundings.end`."""
 
 LONG_START_S = 0.5

@@ -31,7 +31,7 @@ RECEIPT: Final = 6
 _HEAD = struct.Struct(">QQB")
 _SIZE = _HEAD.size
 
-Frame = tuple[int, int, bytes]
+type Frame = tuple[int, int, bytes]
 """The call number, frame kind and body."""
 
 

@@ -35,7 +35,7 @@ MAX_LINES = 4_000
 Respond = Callable[[bytes | None, BaseException | None], None]
 """A callback that sends a call's result or error."""
 
-LineMethod = Callable[[bytes, Respond], None]
+type LineMethod = Callable[[bytes, Respond], None]
 """A method served over a line. It receives the argument and responds now or later."""
 
 

@@ -40,7 +40,7 @@ seconds, so that queued calls get a thread."""
 MAX_MATCHED_EVENTS = 256
 """An entry with more events than this wakes all watches on their objects, regardless of key."""
 
-_Deliver = Callable[[Position, Sequence[Event] | None], None]
+type _Deliver = Callable[[Position, Sequence[Event] | None], None]
 
 
 class _Waiter:

@@ -19,7 +19,7 @@ from paxos_ray.wire.messages import Record
 _ROWS_PER_PART = 500
 """Limits the size of a part, because no other thread runs while one is pickled."""
 
-Part = tuple[Any, ...]
+type Part = tuple[Any, ...]
 
 
 def copy_history(log: AppliedLog, cut: Position = NOTHING) -> Iterator[Part]:

@@ -174,7 +174,7 @@ def _needed(without: Sequence[str]) -> tuple[str, ...]:
 
 # -- fewer commands --------------------------------------------------------------------------
 
-Needed = Callable[[Sequence[str]], int | None]
+type Needed = Callable[[Sequence[str]], int | None]
 """Returns the length of the command prefix that reproduces the failure, or None."""
 
 

@@ -8,7 +8,7 @@ from paxos_ray.core.log import Entry
 from paxos_ray.core.position import Position
 from paxos_ray.wire.codec import VERSION, seal, unseal
 
-Row = tuple[Any, ...]
+type Row = tuple[Any, ...]
 """An entry's position and previous position (flattened), stamp, body and checksum."""
 
 

@@ -21,7 +21,7 @@ WINDOW = 12
 IDLE_TIMEOUT_S = 60.0
 """How long each side waits for the other's call or response."""
 
-Fetch = Callable[[int, int], list[Any] | None]
+type Fetch = Callable[[int, int], list[Any] | None]
 """Calls a donor's `PieceStream.fetch`, given the stream's key and a piece number."""
 
 _PIECES_PER_FETCH = 4

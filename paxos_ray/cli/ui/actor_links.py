@@ -5,7 +5,7 @@ from uuid import UUID
 from paxos_ray.cli.ui.sheets import Cell, link
 from paxos_ray.cli.ui.texts import key_text
 
-ActorKey = str | int | UUID
+type ActorKey = str | int | UUID
 
 _KEY_TYPES = {"text": str, "integer": int, "uuid": UUID}
 TYPE_NAMES = {kind: name for name, kind in _KEY_TYPES.items()}

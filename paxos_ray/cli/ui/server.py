@@ -21,7 +21,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 LOOPBACK_IP = "127.0.0.1"
 
-Endpoints = Mapping[str, Callable[..., Any]]
+type Endpoints = Mapping[str, Callable[..., Any]]
 """The JSON endpoints, by path.
 
 Each function receives the query parameters as strings and returns a JSON-serializable value. It

@@ -69,7 +69,7 @@ class Exploration:
     finding: Finding | None = None
 
 
-Report = Callable[[Exploration], None]
+type Report = Callable[[Exploration], None]
 
 
 def explore(

@@ -89,7 +89,7 @@ class SearchEvent(NamedTuple):
     how: str = ""
 
 
-Successors = Iterator[tuple[SearchEvent, SearchState | Violation]]
+type Successors = Iterator[tuple[SearchEvent, SearchState | Violation]]
 
 
 class StateSpace:

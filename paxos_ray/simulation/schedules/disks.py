@@ -30,7 +30,7 @@ from paxos_ray.simulation.world.random_world import RandomWorld
 from paxos_ray.storage.contents import FileContents
 from paxos_ray.storage.journal import DiskChange, Journal
 
-Action = Callable[[], object]
+type Action = Callable[[], object]
 
 
 class SimulatedDisk:

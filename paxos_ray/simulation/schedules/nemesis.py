@@ -16,7 +16,7 @@ from paxos_ray.simulation.world.citizen import SimulatedCitizen
 from paxos_ray.simulation.world.network import NetworkConditions
 from paxos_ray.simulation.world.random_world import RandomWorld
 
-Sides = tuple[Sequence[str], Sequence[str]]
+type Sides = tuple[Sequence[str], Sequence[str]]
 """Two groups of IDs separated by a partition."""
 
 

@@ -29,7 +29,7 @@ ITEMS: Final = "items"
 _KEYS: Final = 6
 _PAGE_BYTES: Final = 500  # two items
 
-_Operation = Callable[[Any, Any, int], object]
+type _Operation = Callable[[Any, Any, int], object]
 
 _READS: Final[tuple[_Operation, ...]] = (
     lambda items, _, n: list(items),

@@ -10,7 +10,7 @@ from paxos_ray.simulation.schedules.plan import SchedulePlan
 from paxos_ray.simulation.world.citizen import OpenTicket, SimulatedCitizen
 from paxos_ray.simulation.world.random_world import RandomWorld
 
-OnOutcome = Callable[[SimulatedCitizen, Position | None], None]
+type OnOutcome = Callable[[SimulatedCitizen, Position | None], None]
 """Called with the reporting citizen and a ticket's outcome.
 
 The outcome is a position, or None for "retry".

@@ -30,7 +30,7 @@ SOUND_FILE: Final = "the rows of a file add up to its totals"
 PAIRED: Final = "the head and the rows are of one checkpoint"
 LOG_CONTINUES: Final = "the log continues the checkpoint"
 
-_Steps = Iterator[None]
+type _Steps = Iterator[None]
 
 
 class StoredTwin:

@@ -22,7 +22,7 @@ from paxos_ray.simulation.world.monitor import Violation
 REPUBLIC = "island"
 """The cluster ID, which is also the founder's incarnation ID."""
 
-MakeLegislator = Callable[..., Legislator]
+type MakeLegislator = Callable[..., Legislator]
 
 
 @dataclass(frozen=True, slots=True)

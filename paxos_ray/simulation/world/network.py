@@ -15,13 +15,13 @@ from paxos_ray.core.messages import Envelope, Pulse, Reply, Request
 from paxos_ray.core.patience import Patience
 from paxos_ray.simulation.world.clock import VirtualClock
 
-Deliver = Callable[[Envelope, Callable[["Reply | None"], None]], None]
+type Deliver = Callable[[Envelope, Callable[["Reply | None"], None]], None]
 """Delivers a request to the envelope's recipient.
 
 The callback receives the reply, immediately or later, or None if the recipient is dead.
 """
 
-GiveBack = Callable[[Pulse, "dict[str, Reply | None]"], None]
+type GiveBack = Callable[[Pulse, "dict[str, Reply | None]"], None]
 """Passes the results of a pulse to its sender."""
 
 

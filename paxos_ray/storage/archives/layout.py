@@ -293,7 +293,7 @@ class LogFile(Container):
             yield entry, next(failures, None)
 
 
-SignatureCheck = Callable[[Container], object]
+type SignatureCheck = Callable[[Container], object]
 """Verifies a file's signature and raises if it is invalid."""
 
 

@@ -22,7 +22,7 @@ from paxos_ray.wire.large_values import Content, digest_of
 
 _UNUSED = ".unused"
 
-PieceSource = Callable[[Content, int], bytes | None]
+type PieceSource = Callable[[Content, int], bytes | None]
 """Returns the numbered piece of a value, or None if the source does not have it."""
 
 

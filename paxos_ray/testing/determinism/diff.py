@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.values.reprs import safe_repr
 
-Route = tuple[int, ...]
+type Route = tuple[int, ...]
 
 MAX_DEPTH = 64
 """The depth limit, needed because a value may contain itself."""

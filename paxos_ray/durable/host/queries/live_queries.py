@@ -32,7 +32,7 @@ COPY_METHOD: Final = "<copy for a live query>"
 
 _UNKNOWN: Final = maxsize  # a query's `last_message` until the host has read that message
 
-ReadJournal = Callable[[Actor, str, int, Callable[[RunPage], None]], None]
+type ReadJournal = Callable[[Actor, str, int, Callable[[RunPage], None]], None]
 
 
 class LiveQueries:

@@ -29,7 +29,7 @@ _WATCHED_STEPS: Final = 16  # maximum concurrent steps per run, since each activ
 _SAMPLES: Final = 20  # how many activations of each workflow a host samples
 _SLOW_S: Final = 0.02  # sampling stops once a sample takes this long
 
-Contents = dict[tuple[str, str], str]
+type Contents = dict[tuple[str, str], str]
 """Digests of the values that steps can reach, keyed by step key and description."""
 
 

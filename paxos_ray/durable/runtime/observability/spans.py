@@ -25,7 +25,7 @@ _room = module_lock(globals(), "_room", partial(threading.Semaphore, MAX_WAITING
 _entered: WeakSet[OpenSpan] = WeakSet()
 _entered_lock = module_lock(globals(), "_entered_lock", threading.Lock)
 
-Ending = Callable[[int], None]
+type Ending = Callable[[int], None]
 """A function that ends a span at the given time, in nanoseconds."""
 
 

@@ -21,7 +21,9 @@ from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest, S
 from paxos_ray.machines.errors import format_error
 from paxos_ray.machines.pickling.changed_classes import Mismatch
 
-_Waiting = tuple[str, Callable[[], object]]  # the name of a value, and a function that loads it
+type _Waiting = tuple[
+    str, Callable[[], object]
+]  # the name of a value, and a function that loads it
 
 
 def check_waiting_values(turn: Turn, history: History, loaded: LoadedRun, can_stay: bool) -> None:

@@ -37,7 +37,7 @@ from paxos_ray.machines.pickling.applications import turn_imports
 
 _CHANGES_PER_PAGE: Final = 1_000  # reading one item must not load everything a run added
 
-_Read = Callable[[PageRequest], ItemsPage]
+type _Read = Callable[[PageRequest], ItemsPage]
 
 
 class RunCopies:

@@ -33,7 +33,7 @@ from paxos_ray.machines.actors.schema.step_rows import Callee, StepCallee
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import PaxosError
 
-Advise = Callable[[Attempt, str], None]
+type Advise = Callable[[Attempt, str], None]
 """Sets an undo's `advice` and updates its run's status."""
 
 _CHECK_INTERVAL_S: Final = 0.5  # polled: no event signals that the undo was stopped or released

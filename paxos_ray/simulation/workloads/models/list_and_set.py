@@ -53,7 +53,7 @@ class ListModel(ObjectModel):
         raise InvalidHistory(f"a list has no {method}{arguments[1:]!r}")
 
 
-Members = tuple[int, tuple[tuple[int, Any], ...]]
+type Members = tuple[int, tuple[tuple[int, Any], ...]]
 """The highest number so far, and pairs of a number and a value."""
 
 
