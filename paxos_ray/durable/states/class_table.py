@@ -15,9 +15,10 @@ from paxos_ray.durable.code.import_guard import import_guard, note_imported
 from paxos_ray.durable.code.ray_ids import RayIds
 from paxos_ray.durable.code.reach import code_in
 from paxos_ray.durable.states.state_pickling import DeployedClassLoader
-from paxos_ray.machines.pickling.by_value import Key, key_of, load_class
+from paxos_ray.machines.pickling.by_value import Key, keep_pickle, key_of, load_class
 from paxos_ray.machines.pickling.bytecode import imported_by
 from paxos_ray.machines.pickling.code_observers import on_loaded
+from paxos_ray.machines.pickling.missing_code import stubs_in
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -106,6 +107,8 @@ class ClassTable:
     def add(self, key: Key, packed: bytes) -> type:
         """Register and return a class that arrived with a value. The first thread wins."""
         cls: type = self.load(packed)
+        if stubs_in(packed):  # regenerated methods would not run on the class's own Python
+            keep_pickle(cls, packed)
         self._arrived.setdefault(key, {hash(packed): digest_of(code_in(cls))})
         return self.classes.setdefault(key, cls)
 

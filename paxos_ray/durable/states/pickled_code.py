@@ -60,8 +60,8 @@ class PickledCode(LoadedCode):
         if not can_run(deployment):
             raise InvalidClass(
                 f"{name} was compiled by Python {deployment['python']}, this is Python {PYTHON}, "
-                f"and {missing_functions(deployment['code'])[-1]} has no source text: deploy it again "
-                "with island.actors. The states are kept"
+                f"and {missing_functions(deployment['code'])[0]} has no source text: "
+                "deploy it again with island.actors. The states are kept"
             )
         imports = imports_of(deployment)
         self.alarms = list(changed_file_alarms(imports, deployment.get("parts", {})))

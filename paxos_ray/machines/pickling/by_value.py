@@ -365,6 +365,11 @@ def pack_class(cls: type, new_buffer: BytesIO | None = None) -> bytes:
     return packed
 
 
+def keep_pickle(cls: type, packed: bytes) -> None:
+    """Make `pack_class` return the pickle that a class was loaded from."""
+    _class_pickles[cls] = packed
+
+
 def pack_for_hosts(classes: Iterable[type], buffer: BytesIO, reduce: Reduce) -> bytes:
     """Pickle several classes into one stream.
 

@@ -8,22 +8,25 @@ from typing import Any
 from paxos_ray.machines.pickling.layouts import InertUnpickler
 from paxos_ray.machines.pickling.stored_code import PYTHON, BareCode, is_generated_name
 
-_GENERATED_IN_BARE_CODE = "recursive_repr.<locals>."
+
+def missing_functions(packed: bytes) -> list[str]:
+    """Return the qualified names of the functions that cannot run after `packed` is loaded.
+
+    `packed` may consist of several pickles.
+    """
+    # Annotations are stored as values, but a named tuple also keeps their unused function.
+    needed = (name for name in stubs_in(packed) if not name.endswith("__annotate__"))
+    return [name for name in needed if not is_generated_name(name)]
 
 
 @lru_cache(maxsize=256)
-def missing_functions(packed: bytes) -> list[str]:
-    """Return the qualified names of the functions that would load as stubs (see `stored_code`).
-
-    `packed` may consist of several pickles. Do not modify the result.
-    """
+def stubs_in(packed: bytes) -> tuple[str, ...]:
+    """Return the names of the functions that load as stubs, even if they are then regenerated."""
     reader = _Reader(BytesIO(packed))
     with suppress(Exception):  # `EOFError` after the last one
         while True:
             reader.load()
-    # Annotations are stored as values, but a named tuple also keeps their unused function.
-    needed = (name for name in reader.missing if not name.endswith("__annotate__"))
-    return [name for name in dict.fromkeys(needed) if not is_generated_name(name)]
+    return tuple(dict.fromkeys(reader.missing))
 
 
 class _Reader(InertUnpickler):
@@ -47,11 +50,12 @@ class _Reader(InertUnpickler):
             self.missing.append(name)
 
     def _note_class(self, module: str, name: str, packed: bytes) -> Any:
-        self.missing += missing_functions(packed)
+        self.missing += stubs_in(packed)
         return super().find_class(module, name)
 
     def _note_bare(self, *fields: Any) -> None:
         bare = BareCode(*fields)
-        is_generated = _GENERATED_IN_BARE_CODE in bare.qualname or "_tuple_new" in bare.names
-        if bare.python != PYTHON and not is_generated:
+        if "recursive_repr.<locals>." in bare.qualname or "_tuple_new" in bare.names:
+            return  # it is regenerated along with the methods that have a generated name
+        if bare.python != PYTHON:
             self.missing.append(bare.qualname)

@@ -52,14 +52,14 @@ type Reduction = tuple[Any, tuple[Any, ...]]
 
 
 class _Origin(NamedTuple):
-    """The stored function that code was loaded with, and the code's place in `_functions_in` it."""
+    """The stored function that contains code, and the code's place in `_functions_in` it."""
 
     function: FunctionText
     place: int
 
 
-# These have one row for each distinct function that the process has loaded. The keys are compared
-# by value, and an equal copy may outlive a key, so they cannot be weak.
+# These have one row for each distinct function that the process has stored or loaded. Keys are
+# compared by value, and an equal copy may outlive a key, so they cannot be weak.
 _origins: dict[CodeType, _Origin] = {}
 _stubs: dict[CodeType, Reduction] = {}
 
@@ -104,7 +104,15 @@ def reduce_code(code: CodeType, keeps_file: bool = False) -> Reduction:
 def _stored(code: CodeType, name: str, file: str, _: _Origin | None) -> tuple[Any, ...]:
     """Return `load_code`'s arguments. Equal code can differ in the other parameters."""
     bytecode = marshal.dumps(_in_file(code, file), _MARSHAL_VERSION)
-    return name, text_of(code), code.co_freevars, PYTHON, bytecode
+    function = FunctionText(name, text_of(code), code.co_freevars)
+    _note_origin(code, function)  # equal code in a stored value may be bare, and have no file
+    return *function, PYTHON, bytecode
+
+
+def _note_origin(code: CodeType, function: FunctionText) -> None:
+    if function.text:
+        for place, nested in enumerate(_functions_in(code)):
+            _origins.setdefault(nested, _Origin(function, place))
 
 
 def _in_file(code: CodeType, file: str) -> CodeType:
@@ -151,9 +159,7 @@ def load_code(name: str, text: str, free: tuple[str, ...], python: str, packed: 
         return _stub(name, free, python, packed, (load_code, (name, text, free, python, packed)))
     function = FunctionText(name, text, free)
     code: CodeType = marshal.loads(packed) if python == PYTHON else compiled(function)
-    if text:
-        for place, nested in enumerate(_functions_in(code)):
-            _origins.setdefault(nested, _Origin(function, place))
+    _note_origin(code, function)
     return code
 
 

@@ -169,7 +169,6 @@ class Saver:
         self.cents = 1
 
     def read(self):
-        self.cents += 0
         self.is_stored = True
         return self.cents
 
@@ -247,6 +246,12 @@ def values(island):
     return {**used, "large": outcome(island.large_map("functions").get("add"), 1)}
 
 
+def touch(island):
+    """Store the actor's state again, and call one of its functions."""
+    island.actors("accounts")["full"].deposit(1)
+    return island.actors("accounts")["full"].use()["default"]
+
+
 def plain_run(island):
     return island.actors("accounts").run("plain", "open").result(LIMIT_S)
 
@@ -292,12 +297,13 @@ def await_level(island):
 
 def call_waiting_group(island):
     try:
-        island.actors("savers")["idle"].read.options(timeout_s=7)()
+        island.actors("savers")["idle"].read.remote().result(7)
     except paxos_ray.TimedOut:
         return "timed out"
 
 
 if __name__ == "__main__":
     embedded = paxos_ray.embed("bank", storage="state", storage_sync=False)
-    print(json.dumps({name: globals()[name](embedded) for name in sys.argv[1:]}))
+    results = {name: globals()[name](embedded) for name in sys.argv[1:]}
+    sys.stdout.write(json.dumps(results))
     embedded.shutdown()
