@@ -26,6 +26,9 @@ VARIABLE = "PAXOS_RAY_OLD_PYTHON"
 
 _REFUSAL = r"only Python 3\.11 can"
 
+may_log_refusal = pytest.mark.may_log(f"this citizen cannot start: .*{_REFUSAL}")
+"""Marks a test in which a citizen on Ray refuses its files."""
+
 _STOP = """
 import sys, paxos_ray
 assert sys.version_info[:2] == (3, 11) and paxos_ray.__version__ == sys.argv[1]

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ import paxos_ray
 from paxos_ray import testing
 from paxos_ray.durable.workflows import journal
 from tests.released.jobs import RUN_ID, start, step_ids
-from tests.released.old_python import has_old_code
+from tests.released.old_python import has_old_code, may_log_refusal, stop_after_refusal
 from tests.released.shop import HERE, shop_module
 from tests.support.soon import SOON_S, until
 
@@ -59,13 +60,20 @@ def test_steps_have_the_ids_that_they_had(
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
+@may_log_refusal
 @pytest.mark.parametrize("stored", STORED, ids=lambda path: path.parent.name)
 def test_the_runs_continue_and_repeat_nothing(stored: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(stored, tmp_path / name)
-    island = paxos_ray.launch(name, 1, storage=tmp_path)
+    launch = partial(paxos_ray.launch, name, 1, storage=tmp_path)
+    if has_old_code(stored.parent):
+        stop_after_refusal(launch, name, tmp_path)
+    island = launch()
     island.counter("restarts").increment()
-    with shop_module(stored.parent, "jobs") as shop:
-        jobs = island.actors("jobs", shop.Job if has_old_code(stored.parent) else None)
+    if has_old_code(stored.parent):
+        with shop_module(stored.parent, "jobs") as shop:
+            island.deploy("stock", shop.Stock)
+            island.actors("jobs", shop.Job)
+    jobs = island.actors("jobs")
     for kind, ids in stored_ids(stored).items():
         run = jobs.run(kind, RUN_ID)
         run.signal("go", kind)

@@ -22,7 +22,12 @@ from paxos_ray.machines.operations import encode_pass
 from paxos_ray.machines.pickling.by_value import pack
 from paxos_ray.storage.file import SUFFIX, CitizenFile
 from tests.released.installed import SERVED
-from tests.released.old_python import back_up_after_refusal, has_old_code, stop_after_refusal
+from tests.released.old_python import (
+    back_up_after_refusal,
+    has_old_code,
+    may_log_refusal,
+    stop_after_refusal,
+)
 from tests.released.shop import HERE, LARGE_VALUES, SUMMARY, shop_module
 
 RELEASES = [path.parent for path in sorted(HERE.glob(f"*-py{PYTHON}/stored"))]
@@ -58,6 +63,7 @@ def test_the_embedded_island_continues(stored: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@may_log_refusal
 # Once the previous release has reopened an island, it no longer matters which one wrote it.
 @each_of([path for path in STORED if not needs_old_python(path) or path.parts[-3] == SERVED])
 def test_the_island_continues_on_ray(stored: Path, name: str, tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from paxos_ray.storage.backups.backup_file import BackupFile
 from paxos_ray.storage.file import FORMAT, SUFFIX, CitizenFile
 from paxos_ray.storage.journal import DiskChange
 from tests.released import client
-from tests.released.old_python import back_up_after_refusal, stop_after_refusal
+from tests.released.old_python import back_up_after_refusal, may_log_refusal, stop_after_refusal
 from tests.released.storage import HELD, HERE
 
 BACKUPS = sorted(HERE.glob("backup-*/*.backup"))
@@ -119,6 +119,7 @@ def test_an_archive_is_read_whole(path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk", "ignore::paxos_ray.FewCitizens")
+@may_log_refusal
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
 def test_an_island_with_a_users_class_continues(folder: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(folder / "bank", tmp_path / name)
