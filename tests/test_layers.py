@@ -58,6 +58,8 @@ FOR_EXTRAS = {"paxos_ray", "paxos_ray.island.group_room", "paxos_ray.remote_clie
 # Any layer may have a module-level lock, or read a signature.
 FOR_ALL = {"paxos_ray.fork_safety", "paxos_ray.machines.pickling.annotations"}
 PUBLIC |= FOR_ALL
+# The router validates with classes that Ray may have pickled.
+FOR_EXTRAS |= {"paxos_ray.machines.pickling.stripped_classes"}
 FOR_EXTRAS |= FOR_ALL
 
 # The subpackages of a layer, from the lowest up. One may import those before it.

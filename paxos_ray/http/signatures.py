@@ -12,11 +12,12 @@ from fastapi.exceptions import RequestValidationError
 from pydantic import AliasChoices, ConfigDict, Field, PydanticUserError, TypeAdapter
 from pydantic.fields import FieldInfo
 
-from paxos_ray import InvalidArgument, RateGrant
+from paxos_ray import InvalidArgument, InvalidClass, RateGrant
 from paxos_ray.http.problems import NotJson
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.tenant_keys import TenantKeys, is_blank
 from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.pickling.stripped_classes import repair_classes_in
 
 log = logging.getLogger("paxos_ray")
 
@@ -137,8 +138,11 @@ def _with_field(hint: Any, name: str, field: FieldInfo) -> Any:
 def adapter_of(annotation: Any, subject: str) -> TypeAdapter[Any]:
     """Return a type's pydantic adapter. Raises `InvalidArgument` if it has no JSON schema."""
     try:
+        repair_classes_in(annotation)  # Ray Serve pickles an application's classes
         adapter: TypeAdapter[Any] = TypeAdapter(annotation)
         adapter.json_schema()
+    except InvalidClass as error:
+        raise InvalidArgument(str(error)) from None
     except (PydanticUserError, NameError) as error:
         why, _, _ = str(error).partition(". ")
         raise InvalidArgument(f"JSON cannot express {subject}: {why}") from None

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
-from inspect import iscoroutinefunction, isfunction
+from inspect import getmembers, iscoroutinefunction, isfunction, isroutine, unwrap
 from types import new_class
 from typing import Any
 
@@ -27,10 +27,11 @@ from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.handles.locks import Lock
 from paxos_ray.island.singleton_start import Start
 from paxos_ray.machines.errors import NotHeld
-from paxos_ray.machines.pickling.annotations import signature_of
+from paxos_ray.machines.pickling.annotations import annotations_of, signature_of
 from paxos_ray.system import process_identity
 from paxos_ray.transport.object_refs import Arguments
 from paxos_ray.transport.ray_calls import as_remote, call_ray, find_named
+from paxos_ray.transport.ray_internals import send_annotations
 from paxos_ray.wire.errors import (
     InvalidArgument,
     IslandShutDown,
@@ -89,6 +90,7 @@ def singleton(
     actor_options = {"max_restarts": -1, **options}
     start = Start(objects, NAME_PREFIX + name, may_restart=bool(actor_options["max_restarts"]))
     lock, lease_ms = objects.lock(NAME_PREFIX + name), min(LEASE_MS, session_ms)
+    _evaluate_annotations(cls)
     remote: Any = ray.remote(_guarded(cls, lock, lease_ms, start))
     if actor_options.get("scheduling_strategy") is None and "placement_group" not in actor_options:
         actor_options["scheduling_strategy"] = (
@@ -102,7 +104,16 @@ def singleton(
         get_if_exists=True,
     )
     # The actor is the user's, so it belongs to the caller's trace.
-    return call_ray(copy_context().run, actor.remote, start.store(args, kwargs))
+    context = copy_context()
+    context.run(send_annotations)
+    return call_ray(context.run, actor.remote, start.store(args, kwargs))
+
+
+def _evaluate_annotations(cls: type) -> None:
+    """Replace undefined names in the annotations of methods, whose signatures Ray reads."""
+    for _, method in getmembers(cls, isroutine):
+        for function in filter(isfunction, (getattr(method, "__func__", method), unwrap(method))):
+            function.__annotations__ = annotations_of(function)
 
 
 def _guarded(cls: Any, lock: Lock, lease_ms: int, start: Start) -> type:

@@ -13,9 +13,11 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import cache, lru_cache, partial, update_wrapper, wraps
 from pathlib import Path
 from traceback import walk_stack
+from types import MethodType
 from typing import Any, NamedTuple, cast
 
 import ray
@@ -24,6 +26,7 @@ from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from paxos_ray.machines.pickling import by_value
+from paxos_ray.machines.pickling.annotated_values import reduce_annotated
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.process_changes import replace
 from paxos_ray.retry import Deadline
@@ -703,18 +706,41 @@ RAY_CLIENT_MARK = b"ray.util.client.common"
 """The module that defines Ray Client's object references and actor handles, as named in pickles."""
 
 
+_Reduce = Callable[[Any], tuple[Any, ...] | None]
+
+_reducers: dict[_Reduce, None] = {}
+_sends_annotations = ContextVar("paxos_ray sends annotations", default=False)
+
+
 @uses_private_ray(_PASS_SOURCE)
-def add_reducer(reduce: Callable[[Any], tuple[Any, ...] | None]) -> None:
-    """Make Ray pickle values with `reduce`, except where it returns None.
+def add_reducer(reduce: _Reduce) -> None:
+    """Make Ray pickle values with `reduce`, or with their annotations where it returns None.
 
     Ray's public serializers are not consulted for functions. Subclasses of Ray's pickler, which
     serialize state, are unaffected.
     """
+    _patch_pickler()
+    _reducers[reduce] = None
+
+
+@uses_private_ray("send a class with its annotations")
+def send_annotations() -> None:
+    """Make Ray pickle classes and functions with their annotations in the current context."""
+    _sends_annotations.set(True)
+    _patch_pickler()
+
+
+def _patch_pickler() -> None:
     from ray.cloudpickle import CloudPickler
 
     def wrap(usual: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
         def reducer_override(self: Any, value: Any) -> Any:
-            return (type(self) is CloudPickler and reduce(value)) or usual(self, value)
+            if type(self) is not CloudPickler or not (_reducers or _sends_annotations.get()):
+                return usual(self, value)
+            for reduce in _reducers:
+                if reduced := reduce(value):
+                    return reduced
+            return reduce_annotated(MethodType(usual, self), value)
 
         return reducer_override
 

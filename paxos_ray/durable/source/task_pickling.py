@@ -14,6 +14,7 @@ from typing import Any
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.source.modules import prefixed_version, version_of_module
 from paxos_ray.machines.context import current_context
+from paxos_ray.machines.pickling.annotations import annotations_of
 from paxos_ray.machines.pickling.applications import member_of, with_ordinary_names
 from paxos_ray.machines.pickling.by_name import KINDS, named_member, reduce_by_name
 from paxos_ray.machines.pickling.outlines import generic_parts
@@ -67,6 +68,7 @@ def _reduce_unnamed(function: FunctionType) -> tuple[Any, ...] | None:
     reduction: Any = reduce_by_name(function, version.owns)
     _, _, (attributes, cells), *rest = reduction
     attributes["__doc__"] = function.__doc__
-    with suppress(NameError):  # Python 3.14 evaluates annotations lazily
-        attributes["__annotations__"] = function.__annotations__
+    attributes["__type_params__"] = function.__type_params__
+    with suppress(Exception):  # evaluating them runs the user's code
+        attributes["__annotations__"] = annotations_of(function)
     return function_in_module, (module, function.__code__), (attributes, cells), *rest

@@ -71,6 +71,6 @@ def _repair_dataclass(cls: Any) -> None:
 def _reject(cls: type) -> NoReturn:
     raise InvalidClass(
         f"{cls.__qualname__} arrived in this process without the types of its keys. If it belongs "
-        "to a group of actors, call island.actors again. In a Ray task or actor, define the class "
+        "to a group of actors, call island.actors again. If Ray sent it, define the class "
         "in a module that can be imported there, or pass a handle that already has of="
     )

@@ -9,6 +9,8 @@ import pytest
 from ray import cloudpickle
 
 from paxos_ray.durable.source.task_pickling import member_in_version, reduce_for_task
+from paxos_ray.machines.pickling.class_loader import load_class
+from paxos_ray.transport import ray_internals
 from tests.durable.source.versions import beside, running
 
 ORDERS = """
@@ -32,6 +34,14 @@ def make(count):
         "The total."
         return count * PRICE + extra
     return total, Local
+
+type Cents = int
+
+def annotated():
+    class Payment(typing.TypedDict):
+        amount: Cents
+    def pay[**P](payment: Payment, tip: OnlyForTypeCheckers, *args: P.args): pass
+    return pay
 """
 
 
@@ -71,6 +81,17 @@ def test_an_inner_function_keeps_its_details_and_gets_the_readers_variables(inst
     assert (total(), loaded()) == (21, 11)
     assert (loaded.__doc__, loaded.__annotations__) == ("The total.", {"extra": int})
     assert loaded.__code__.co_filename == total.__code__.co_filename
+
+
+def test_ray_sends_an_inner_function_with_its_annotations(install, monkeypatch):
+    orders = install(depot(1)).module("depot.orders")
+    monkeypatch.setattr(ray_internals, "_reducers", {})
+    ray_internals.add_reducer(reduce_for_task)
+    pay = load_class(cloudpickle.dumps(orders.annotated()))
+    hints = pay.__annotations__
+    assert hints["payment"].__annotations__["amount"].__value__ is int
+    assert hints["tip"].__forward_arg__ == "OnlyForTypeCheckers"
+    assert hints["args"] == pay.__type_params__[0].args
 
 
 def test_all_else_is_left_to_ray(install):

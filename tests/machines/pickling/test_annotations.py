@@ -1,13 +1,17 @@
 """Classes with annotations that only Python 3.14 and later accept."""
 
 import sys
+from contextlib import AbstractContextManager, nullcontext
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from paxos_ray import testing
+from paxos_ray import hosted, testing
 from paxos_ray.machines.pickling.fingerprint import fingerprint
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="it needs deferred annotations")
 
@@ -56,3 +60,26 @@ def test_a_class_may_name_itself(line: str, monkeypatch: pytest.MonkeyPatch) -> 
     with testing.island() as island:
         for handle in (island.actors("carts", shop.Cart)["a"], island.deploy("till", shop.Till)):
             assert handle.add(shop.Line()) == shop.Line(part_of=shop.Line())
+
+
+def test_callbacks_hooks_and_stored_functions_may_have_undefined_names() -> None:
+    def on_lost(reason: Decimal | None = None) -> None: ...
+
+    def around() -> AbstractContextManager[Decimal]:
+        return nullcontext()
+
+    @hosted(around=around)
+    class Till:
+        def set_fee(self, fee: int) -> None:
+            def with_fee(price: Decimal) -> Decimal:
+                return price + fee
+
+            self.with_fee = with_fee
+
+        def total(self, price: Decimal) -> Decimal:
+            return self.with_fee(price)
+
+    with testing.island(reload=True) as island, island.lock("till").held(on_lost=on_lost):
+        till = island.actors("tills", Till)["a"]
+        till.set_fee(2)
+        assert till.total(3) == 5
