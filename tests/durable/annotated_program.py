@@ -66,7 +66,7 @@ PAID = {"amount": "5", "currency": "euro"}
 @paxos_ray.hosted(around=around)
 class Till:
     @logged
-    def pay(self, island: paxos_ray.Island, amount: Cents, user: UserId, tip: Decimal = None):
+    def pay(self, island: paxos_ray.Island, amount: Cents, user: UserId, tip: Decimal = 0):
         def fee(price: Decimal) -> Decimal:
             return price + amount
 

@@ -58,7 +58,8 @@ def _called(parameter: Any) -> Reduced:
         options["default"] = parameter.__default__
     arguments = parameter.__name__, *getattr(parameter, "__constraints__", ())
     module = {"__module__": parameter.__module__}
-    return Reduced(partial(type(parameter), **options), arguments, (None, module))
+    kind: Any = type(parameter)
+    return Reduced(partial(kind, **options), arguments, (None, module))
 
 
 def _reduce_alias(alias: Any, trial: Trial) -> Any:
