@@ -1,5 +1,6 @@
 """Options for an agent's steps, including which errors are retried."""
 
+import inspect
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -8,18 +9,14 @@ from pydantic_ai.capabilities.retry_on_model_errors import TRANSIENT_MODEL_ERROR
 from pydantic_ai.durable_exec import is_non_retryable
 
 import paxos_ray
-from paxos_ray.machines.pickling.annotations import signature_of
 
 type Options = Mapping[str, Any]
 """Arguments of `step.options`."""
 
 METADATA_KEY: Final = "paxos_ray"
 
-_FOR_TOOLS: Final = {*signature_of(paxos_ray.step.options).parameters} - {
-    "key",
-    "name",
-    "by_reference",
-}
+_STEP_OPTIONS: Final = inspect.signature(paxos_ray.step.options).parameters  # noqa: TID251
+_FOR_TOOLS: Final = {*_STEP_OPTIONS} - {"key", "name", "by_reference"}
 _IN_HOST: Final = _FOR_TOOLS - {"detached", "ray_options"}
 _TRANSIENT_STATUSES: Final = frozenset((408, 429, 500, 502, 503, 504, 529))
 

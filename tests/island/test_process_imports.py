@@ -28,12 +28,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 578, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 428, "client.client coordinator durable.host handles"),
-    "starter": Process("transport.starter transport.registry", 212, "citizen storage"),
+    "launching program": Process("island.launch", 590, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 441, "client.client coordinator durable.host handles"),
+    "starter": Process("transport.starter transport.registry", 220, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        618,
+        630,
         "citizen coordinator durable.host.host island storage",
     ),
 }
