@@ -205,6 +205,7 @@ def test_only_citizens_of_one_island_share_its_folder(tmp_path, monkeypatch):
 def test_many_files_at_a_server_are_deleted_with_two_requests(monkeypatch):
     server = mock.Mock(protocol="memory")
     monkeypatch.setattr(requests, "resolve", lambda url: (server, url[-1]))
+    monkeypatch.setattr(requests, "_idle_workers", [])  # a worker remembers its filesystems
     locations.delete([f"memory://{name}" for name in "abc"])
     assert server.mock_calls == [mock.call.rm(["b", "c"]), mock.call.rm_file("a")]
     server.reset_mock()
@@ -232,4 +233,5 @@ def test_a_server_may_list_a_folder_among_its_own_files(monkeypatch):
     server = mock.Mock(protocol="memory")
     server.ls.return_value = ["bucket/shop/", "bucket/shop/b/", "bucket/shop/a"]
     monkeypatch.setattr(requests, "resolve", lambda _: (server, "bucket/shop"))
+    monkeypatch.setattr(requests, "_idle_workers", [])  # a worker remembers its filesystems
     assert names_in("memory://bucket/shop") == ["a", "b"]
