@@ -6,12 +6,14 @@ from functools import cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple
 
+from paxos_ray.client.client import Client
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
+from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments, format_error
-from paxos_ray.machines.level import FIRST
+from paxos_ray.machines.level import FIRST, OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import MAX_KEY_LENGTH, MAX_TTL_MS, with_key
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
@@ -82,9 +84,9 @@ class IdempotencyKey(NamedTuple):
         name, method, _ = operation
         if isinstance(self.compared, StepKeys):
             self.compared.append((name, self.key))
-            args, kwargs = (), {}
+            return with_key(operation, self.key, self.ttl_ms, call_digest(method, ([], {}), (), {}))
         try:
-            digest = call_digest(method, parameters, args, kwargs, level)
+            digest = call_digest(method, parameters, args, kwargs, level, is_repeated_step())
         except Exception as error:
             raise InvalidArguments(
                 f"{method} cannot have an idempotency key, as its arguments cannot be compared "
@@ -104,7 +106,7 @@ class IdempotencyKey(NamedTuple):
         """Return a key that compares retries by `values` instead of the call's arguments."""
         return self if isinstance(self.compared, StepKeys) else self._replace(compared=values)
 
-    def attach_to_standard(self, operation: Operation) -> Operation:
+    def attach_to_standard(self, operation: Operation, client: Client) -> Operation:
         """Attach this key to a standard object's operation. See `attach`.
 
         Raises `InvalidArgument` if the operation's effect ends with the session.
@@ -116,7 +118,23 @@ class IdempotencyKey(NamedTuple):
                 "effect belongs to this process's session, and ends with it. Call it without a "
                 "key; a retry has to get its own"
             )
-        return self.attach(operation, _parameters(method), self.compared or arguments, {})
+        if (level := digest_level(client)) < Feature.PORTABLE_DIGESTS:
+            level = FIRST  # until then, these digests have no form for tables
+        return self.attach(operation, _parameters(method), self.compared or arguments, {}, level)
+
+
+def digest_level(client: Client) -> int:
+    """Return the feature level for the digest of a call through this client."""
+    # All citizens must compute the same digest, even when replaying an old log. A client may not
+    # know the island's level yet.
+    context = current_context.get()
+    return context.level if type(context) is Context else max(client.level, OLDEST_SERVED)
+
+
+def is_repeated_step() -> bool:
+    """Return whether the caller is a step that has run before."""
+    step = current_step.get()
+    return step is not None and step._has_run_before  # noqa: SLF001 - see `CallingStep`
 
 
 @cache

@@ -270,7 +270,7 @@ class Method[T](Identified):
         kwargs: dict[str, Any],
     ) -> Operation:
         """Attach an idempotency key to the operation. Raises if the arguments are invalid."""
-        return key.attach_to_standard(operation)
+        return key.attach_to_standard(operation, self._client)
 
     def _key_for(
         self, operation: Operation, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -367,9 +367,12 @@ def _check_batch(
 
 
 def is_same_call(first: bytes, second: bytes) -> bool:
-    """Compare two `call_digest` results, each of which may have two halves in any order."""
-    return first == second or not _halves(first).isdisjoint(_halves(second))
+    """Compare two `call_digest` results, each of which may have several forms in any order."""
+    return first == second or not set(forms_in(first)).isdisjoint(forms_in(second))
 
 
-def _halves(digest: bytes) -> set[bytes]:
-    return {digest[:16], digest[16:]} if len(digest) == 32 else {digest}
+def forms_in(digest: bytes) -> list[bytes]:
+    """Split a `call_digest` into its forms. Anything else, such as a sentinel, stays whole."""
+    if len(digest) % 16:
+        return [digest]
+    return [digest[start : start + 16] for start in range(0, len(digest), 16)]

@@ -159,6 +159,11 @@ class CallingStep(CallingContext):
         """
         raise NotImplementedError
 
+    @property
+    def _has_run_before(self) -> bool:
+        """Whether an earlier attempt failed or was lost."""
+        raise NotImplementedError
+
     def _refusals(self) -> Collection[str]:
         """Return the step's `Step.refusals`."""
         raise NotImplementedError

@@ -83,6 +83,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
 )
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.errors import NestedCall, TooLarge, TurnCancelled
+from paxos_ray.machines.level import Feature
 
 MAX_CONTINUATIONS: Final = 100
 """How many times a pending cancellation can carry over `continue_as_new`.
@@ -388,7 +389,10 @@ class Activations:
 
         The simulator generates its own seeds.
         """
-        return journal.seed_for(journal.VERSION, secrets.token_hex(16))
+        version = journal.VERSION
+        if self._runner.island._client.level < Feature.PORTABLE_DIGESTS:  # noqa: SLF001
+            version = min(version, journal.Version.FUNCTIONS)
+        return journal.seed_for(version, secrets.token_hex(16))
 
     def _load(self, turn: Turn, history: History, runner: WorkflowRunner) -> LoadedRun:
         """Load a run for replay. A test island returns one that records what the method does."""

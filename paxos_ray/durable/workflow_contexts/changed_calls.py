@@ -69,6 +69,11 @@ class ChangedCalls:
                 closest = min((_differences(call, other) for other in similar), key=len)
                 self._report(step_name, call.handle, closest)
 
+    def saw_first_attempt(self, step_id: str) -> bool:
+        """Return whether a step's first attempt is known to have made calls in this process."""
+        with self._lock:
+            return any(call.attempt == 1 for call in self._steps.get(step_id, {}).values())
+
     def forget(self, step_id: str) -> None:
         """Drop the calls of a step that succeeded."""
         with self._lock:

@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 from uuid import UUID
 
 from paxos_ray.client.home import IslandId
-from paxos_ray.durable.calling.context_base import with_run_id
+from paxos_ray.durable.calling.context_base import id_of_call, with_run_id
 from paxos_ray.durable.calling.large_values import check_size
 from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.effects import Outgoing
@@ -316,6 +316,8 @@ class RunContext(ContextOfRun):
         # the message and does not send it again.
         seen = Seen()
         digest = digest_of(message.call, execution.version, seen)
+        if seen.varies and (recorded := execution.recorded_digests):
+            digest = recorded.choose(partial(digest_of, message.call, execution.version))
         recipient = f"{target}.{method}:{digest}"
         execution.send(recipient, outgoing)
         # The digest covers only the type of some arguments. Their contents are checked separately.
@@ -337,7 +339,15 @@ class RunContext(ContextOfRun):
 
     def _id_for(self, call: Call) -> str:
         # A run keeps the digest format that its journal started with.
-        return self._new_id(digest_of(call, self._execution.version))
+        version, seen = self._execution.version, Seen()
+        digest = digest_of(call, version, seen)
+        if seen.varies and (recorded := self._execution.recorded_digests):
+
+            def first_start(digest: str) -> str:
+                return digest_of(with_run_id(call, id_of_call(self.call_id, digest, 1)), version)
+
+            digest = recorded.choose(partial(digest_of, call, version), first_start)
+        return self._new_id(digest)
 
     def _id_for_run(self, call: Call, group: str) -> str:
         """Return the ID for a child run, skipping the IDs of undone starts.

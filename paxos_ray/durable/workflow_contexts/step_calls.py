@@ -19,7 +19,7 @@ from typing import Any, Final
 from paxos_ray.client.home import HomeClientScope, IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
-from paxos_ray.durable.calling.context_base import CallingStep
+from paxos_ray.durable.calling.context_base import CallingStep, id_of_call
 from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.context import ActorGroup
@@ -27,6 +27,7 @@ from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
+from paxos_ray.durable.workflow_contexts.earlier_calls import EarlierCalls
 from paxos_ray.durable.workflows.diagnostics.other_islands import (
     expired_key_warning,
     foreign_start_warning,
@@ -39,14 +40,16 @@ from paxos_ray.durable.workflows.journal import (
 from paxos_ray.durable.workflows.replay.step_identity import digest_of
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
+from paxos_ray.handles.methods import Method
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import with_holder
 from paxos_ray.machines.actors.schema.step_rows import Callee
-from paxos_ray.machines.classes.call_digest import call_digest, content_digest
+from paxos_ray.machines.classes.call_digest import CallForms, step_digests
 from paxos_ray.machines.errors import (
     CircularCall,
+    DoNotRetry,
     InvalidArguments,
     TooLarge,
     TurnCancelled,
@@ -65,6 +68,12 @@ _KEY_MARGIN_MS: Final = 3_600_000  # another island has its own clock, and a cal
 
 _ERASURE_CHECK_TIMEOUT_S: Final = 10.0
 
+_UNKNOWN_CALL: Final = (
+    "the step {} passes a function to {!r}, and an earlier attempt made a call to it that may be "
+    "the same one: this run identifies functions by their bytecode, which changes with the code "
+    "and with Python. The call was not made. To make it anyway, retry the run with new_keys=True"
+)
+
 
 class StepCalls(ContextOfRun, CallingStep):
     """The part of `StepContext` that handles an attempt's calls.
@@ -72,12 +81,13 @@ class StepCalls(ContextOfRun, CallingStep):
     `StepContext` adds what the step function itself uses: output, checkpoints and retry delays.
     """
 
-    __slots__ = ("_attempt", "_changed_calls", "_optional_keys", "_queries")
+    __slots__ = ("_attempt", "_changed_calls", "_earlier_calls", "_optional_keys", "_queries")
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
         super().__init__(group, invocation)
         self._attempt = attempt
         self._changed_calls: ChangedCalls | None = None  # `StepRunner` sets it
+        self._earlier_calls: EarlierCalls | None = None  # read on first use
         self._queries: set[Response[Any]] = set()  # the pending calls that are queries
         self._optional_keys = 0
         self._is_holder = attempt.step.holds
@@ -195,19 +205,50 @@ class StepCalls(ContextOfRun, CallingStep):
             return self._new_id("")
         method, args, kwargs = call
         version, _ = parse_seed(self._attempt.step.seed)
-        digest_call = content_digest if version >= Version.CONTENTS else call_digest
         try:
             with HomeClientScope(self._group.island._client):  # noqa: SLF001 - same package
                 handle_digest = digest_of(method)
-                digest = digest_call(handle_digest, ([], {}), args, kwargs).hex()
+                own, forms = step_digests(handle_digest, args, kwargs, version >= Version.CONTENTS)
         except Exception as error:
             raise InvalidArguments(
                 f"the arguments of a step's call cannot be compared: {format_error(error)}. Pass "
                 "simpler values, or use step.options(idempotency_keys=False)"
             ) from error
-        if self._changed_calls is not None:
-            self._changed_calls.add(self.call_id, self._attempt.number, call, handle_digest, digest)
+        is_portable = version >= Version.PORTABLE_DIGESTS
+        digest = (forms.portable if forms and is_portable else own).hex()
+        if (changed := self._changed_calls) is not None:
+            changed.add(self.call_id, self._attempt.number, call, handle_digest, digest)
+        # A function's portable form changes when a deployment adds its text.
+        if forms and self._has_run_before and (forms.has_code or not is_portable):
+            if changed is None or not changed.saw_first_attempt(self.call_id):
+                return self._id_for_repeat(method, digest, forms, is_portable)
         return self._new_id(digest)
+
+    def _id_for_repeat(self, method: Any, digest: str, forms: CallForms, is_portable: bool) -> str:
+        """Return the ID for a call that an earlier attempt may have made with another digest."""
+        earlier = self._earlier_calls or self._read_earlier_calls()
+        digests = list(dict.fromkeys((digest, *(form.hex() for form in forms.earlier))))
+        with self._lock:
+            earlier = self._earlier_calls = self._earlier_calls or earlier
+            found = earlier.find(digests, self._ids)
+            if found is None and forms.has_code and not is_portable and isinstance(method, Method):
+                name = method._object  # noqa: SLF001 - internal API
+                if earlier.has_unrepeated(name, self._ids):
+                    raise DoNotRetry(_UNKNOWN_CALL.format(self._attempt.method, name))
+            count = self._ids[digest] = self._ids.get(digest, 0) + 1
+            digest, count = found or (digest, count)
+            self._ids[digest] = count  # so that a checkpoint counts it too
+        return id_of_call(self.call_id, digest, count)
+
+    def _read_earlier_calls(self) -> EarlierCalls:
+        step = self._invocation.actor_key, self.run_id, [self._attempt.step.tag]
+        query = query_of(self._group.name, Store.held_keys, *step)
+        held = call_store(self._group.island._client, query, None)  # noqa: SLF001 - same package
+        return EarlierCalls(self.call_id, ((name, key) for _, name, key in held))
+
+    @property
+    def _has_run_before(self) -> bool:
+        return not self._attempt.step.is_new
 
     def _compare_calls(self, has_succeeded: bool) -> None:
         """Compare this finished attempt's calls with the calls of earlier attempts."""

@@ -598,6 +598,8 @@ def _ask_for_step(
         digest = digest_of(options.key, execution.version)
     else:
         digest = digest_of_call(call, execution.version, seen)
+        if seen.varies and (recorded := execution.recorded_digests):
+            digest = recorded.choose(partial(digest_of, call, execution.version))
         # Checksums let an error say which of several arguments has changed.
         if execution.version >= Version.CONTENTS and len(args) + len(kwargs) > 1:
             checksums = checksums_of(call, execution.version, seen)

@@ -52,6 +52,7 @@ from paxos_ray.durable.workflows.diagnostics.unawaited_steps import UnawaitedSte
 from paxos_ray.durable.workflows.journal import Entry, OutputRow, Version, name_in
 from paxos_ray.durable.workflows.loop import RunLoop
 from paxos_ray.durable.workflows.replay.argument_check import ArgumentCheck
+from paxos_ray.durable.workflows.replay.earlier_pythons import RecordedDigests
 from paxos_ray.durable.workflows.replay.function_check import FunctionCheck
 from paxos_ray.durable.workflows.replay.history import History
 from paxos_ray.durable.workflows.steps import (
@@ -192,6 +193,8 @@ class Execution:
         """
         self.reads_functions = version >= Version.FUNCTIONS
         """Whether steps are passed to `functions`. A replay may also enable this."""
+        self.recorded_digests: RecordedDigests | None = None
+        """Set if an earlier Python may have written other digests into the journal."""
         self.undone_starts: Collection[str] = ()
         """See `History.undone_starts`."""
         self.futile_retry = ""
@@ -261,6 +264,8 @@ class Execution:
         if history.entries[-1].kind == journal.RETRY:
             self._retried_patches = history.last_patches
         self.undone_starts = history.undone_starts
+        if self.version < Version.PORTABLE_DIGESTS and len(history.entries) > 1:
+            self.recorded_digests = RecordedDigests(history.entries)
         self.attempts.restore(history, has_continued=self.continuations > 0)
         self.arguments.begin_replay(history.contents, history.changing)
         self.functions.recorded = history.functions

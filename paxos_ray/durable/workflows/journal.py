@@ -31,9 +31,11 @@ class Version:
     FUNCTIONS: Final = 4  # see `Entry.functions`
     NO_RENAMES: Final = 4  # the method has never received a value with a renamed field
 
+    PORTABLE_DIGESTS: Final = 5  # the digests of steps and their calls ignore the Python version
 
-VERSION: Final = 4
-"""The version of new journals.
+
+VERSION: Final = 5
+"""The version of new journals, from `Feature.PORTABLE_DIGESTS` on.
 
 Any change to step digests or to the order in which a method observes events requires a new version,
 because a run keeps the rules that it started with.

@@ -40,7 +40,13 @@ from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.diagnostics.overdue_runs import CHECK_TIMEOUT_S, overdue_runs
 from paxos_ray.durable.workflows.reports import read_status
 from paxos_ray.durable.workflows.run import Run
-from paxos_ray.handles.idempotency import IdempotencyKey, current_step
+from paxos_ray.handles.idempotency import (
+    IdempotencyKey,
+    StepKeys,
+    current_step,
+    digest_level,
+    is_repeated_step,
+)
 from paxos_ray.handles.recipients import check_message, check_message_async
 from paxos_ray.handles.sending import Message, send_with_turn, sending_context
 from paxos_ray.machines.actors.calls import Store, change_of
@@ -60,9 +66,8 @@ from paxos_ray.machines.errors import (
     UnknownRun,
     format_error,
 )
-from paxos_ray.machines.level import OLDEST_SERVED
-from paxos_ray.machines.operations import Operation, with_key
-from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import Operation, forms_in, with_key
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.sizes import memory_of
@@ -289,13 +294,19 @@ class RunStarter(NamedTuple):
         """
         if key is None:
             return start
-        id = self.options.run_id
         prefix = f"{len(self.key)}:{self.key}"  # as for calls
+        method = "start"
         if self.options.joins:  # its stored result has another type, so it needs its own keys
-            own = key.within(f"{prefix}\0 join ")
-            return own.attach(start, ([], {}), (id, digest[-DIGEST_BYTES:]), {})
+            prefix += "\0 join "
+            _, method, _ = start
         own = key.within(prefix)
-        compared = call_digest("start", ([], {}), (id, digest[-DIGEST_BYTES:]), {})
+        if isinstance(own.compared, StepKeys):
+            return own.attach(start, ([], {}), (), {})
+        forms = forms_in(digest) or [b""]
+        if self.client.level < Feature.PORTABLE_DIGESTS:
+            forms = forms[-1:]
+        id = self.options.run_id
+        compared = b"".join(call_digest(method, ([], {}), (id, form), {}) for form in forms)
         return with_key(start, own.key, own.ttl_ms, compared)
 
     async def _post(
@@ -377,7 +388,8 @@ class RunStarter(NamedTuple):
         parameters = about(client, self.group)["signatures"].get(self.method, ([], {}))
         try:
             with HomeClientScope(client):
-                return payload, call_digest(self.method, parameters, args, kwargs, OLDEST_SERVED)
+                level, is_repeat = digest_level(client), is_repeated_step()
+                return payload, call_digest(self.method, parameters, args, kwargs, level, is_repeat)
         except Exception as error:
             why = f"the arguments of {self.method} cannot be compared with those of an earlier run"
             raise InvalidArguments(f"{why}: {format_error(error)}") from error

@@ -3,18 +3,27 @@
 Equal arguments produce the same digest in every process, however they are passed. Islands store
 these digests with idempotency keys, so every release must compute the same ones.
 
-Releases up to 0.12 hashed pyarrow, polars and pandas values by their pickles, which can differ for
-equal values. The digest of a call with such a value therefore has two halves: the digest that those
-releases stored, and a digest of the content. Two calls are the same if either half matches. See
-`is_same_call`.
+A stored digest consists of one or more *forms* of 16 bytes, and two calls are the same if they
+share a form. See `is_same_call`. Most calls have one. The others are:
+
+* A call with a pyarrow, polars or pandas table. Releases up to 0.12 hashed its pickle, which can
+  differ for equal values, so the second form hashes its content.
+* A call with a function, or with a value that has a `portable_reduction`, such as a path. Releases
+  up to 0.18 hashed whatever their Python made of it. See `CallForms`.
 """
 
+import builtins
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from inspect import Parameter
-from typing import Any
+from pathlib import PurePath
+from types import BuiltinFunctionType, CodeType
+from typing import Any, Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 from paxos_ray.machines.classes.decorators import methods_of
+from paxos_ray.machines.classes.running_method import in_replicated_method
 from paxos_ray.machines.level import FIRST, Feature
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.array_contents import (
@@ -23,11 +32,37 @@ from paxos_ray.machines.pickling.array_contents import (
     is_table,
     table_content,
 )
+from paxos_ray.machines.pickling.portable_reductions import (
+    URLS,
+    VARYING,
+    Reduction,
+    portable_reduction,
+    url_reduction,
+)
+from paxos_ray.machines.pickling.stored_code import text_of
 from paxos_ray.machines.pickling.structural_digest import DIGEST_BYTES, StructureReader, read_with
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 Parameters = tuple[list[str], dict[str, Any]]
 """A method's positional parameter names and its defaults by name, as plain values."""
+
+MAPPINGS: Final = dict, getattr(builtins, "frozendict", dict)
+"""The built-in mappings, whose order does not count. Python 3.15 adds the second."""
+
+
+class CallForms(NamedTuple):
+    """The digests of a call with an argument that Pythons do not agree on."""
+
+    portable: bytes
+    """The same on every Python, however the arguments were built."""
+    earlier: tuple[bytes, ...]
+    """What releases up to 0.18 computed on Python 3.11 and on 3.12.
+
+    On later versions, they computed the same as `call_digest`. No form reproduces the bytecode of
+    another Python.
+    """
+    has_code: bool
+    """Whether the arguments include a user's function."""
 
 
 def describe_parameters(parameters: Iterable[Parameter]) -> Parameters:
@@ -60,38 +95,62 @@ def call_digest(
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
     level: int = FIRST,
+    is_repeat: bool = False,
 ) -> bytes:
     """Return the digest of a method name and arguments at the given feature level.
 
     An argument that equals its default counts as omitted. Exceptions from pickling the arguments
-    propagate.
+    propagate. `is_repeat` means that a step may have made the call before the island changed its
+    Python. Below `Feature.PORTABLE_DIGESTS`, that adds an earlier form if there is room for it.
     """
     call = method, _named(parameters, args, kwargs)
     reader, encoded = read_with(_UnorderedReader, call)
     digest = blake2b(encoded, digest_size=DIGEST_BYTES).digest()
+    if not (reader.has_tables or reader.varies):
+        return digest
+    forms = [digest]
     if reader.has_tables and level >= Feature.TABLE_DIGESTS:
-        digest += content_digest(method, parameters, args, kwargs)
-    return digest
+        forms.append(_digest_with(_ContentReader, call))
+    is_portable = level >= Feature.PORTABLE_DIGESTS
+    if reader.varies and (is_portable or is_repeat):
+        portable, earlier, _ = _forms_of(call, reader)
+        others = (portable, *earlier) if is_portable else earlier
+        forms += [form for form in dict.fromkeys(others) if form not in forms]
+    return b"".join(forms if is_portable else forms[:2])
+
+
+def step_digests(
+    handle: str, args: Sequence[Any], kwargs: Mapping[str, Any], by_content: bool
+) -> tuple[bytes, CallForms | None]:
+    """Return the digest that releases up to 0.18 give a step's call, and any other forms."""
+    call = handle, _named(([], {}), args, kwargs)
+    reader, encoded = read_with(_ContentReader if by_content else _UnorderedReader, call)
+    digest = blake2b(encoded, digest_size=DIGEST_BYTES).digest()
+    return digest, _forms_of(call, reader) if reader.varies else None
 
 
 def content_digest(
     method: str, parameters: Parameters, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> bytes:
-    """Return a call's digest, hashing tables and data frames by content.
-
-    Prefer this to `call_digest` unless the result must match a digest from an earlier release.
-    """
-    _, encoded = read_with(_ContentReader, (method, _named(parameters, args, kwargs)))
-    return blake2b(encoded, digest_size=DIGEST_BYTES).digest()
+    """Return a call's digest in a single form, hashing tables and data frames by content."""
+    return _digest_with(_ContentReader, (method, _named(parameters, args, kwargs)))
 
 
 def equality_digest(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
     """Return a digest that is the same for equal arguments. Never store it.
 
-    Unlike `content_digest`, it ignores which of a pydantic model's fields were given.
+    Unlike the portable form, it ignores which of a pydantic model's fields were given.
     """
-    _, encoded = read_with(_EqualityReader, _named(([], {}), args, kwargs))
-    return blake2b(encoded, digest_size=DIGEST_BYTES).digest()
+    return _digest_with(_EqualityReader, _named(([], {}), args, kwargs))
+
+
+def _forms_of(call: object, reader: _UnorderedReader) -> CallForms:
+    earlier = _digest_with(_Python311Reader, call), _digest_with(_Python312Reader, call)
+    return CallForms(_digest_with(_PortableReader, call), earlier, reader.has_code)
+
+
+def _digest_with(kind: type[StructureReader], call: object) -> bytes:
+    return blake2b(read_with(kind, call)[1], digest_size=DIGEST_BYTES).digest()
 
 
 def _named(
@@ -114,6 +173,16 @@ def _unnamed(index: int) -> str:
     return f"#{index}"
 
 
+class _Reduced:
+    """Stands in for an object, to give it another reduction."""
+
+    def __init__(self, reduction: Reduction) -> None:
+        self._reduction = reduction
+
+    def __reduce_ex__(self, _protocol: object) -> Reduction:
+        return self._reduction
+
+
 class _UnorderedReader(StructureReader):
     """Ignores the order of dicts and set subclasses, and where classes are defined.
 
@@ -121,13 +190,25 @@ class _UnorderedReader(StructureReader):
     """
 
     has_tables = False
+    has_code = False
+    varies = False
+    """Whether the value has other `CallForms`."""
 
     def _object(self, value: Any) -> bytes:
         self.has_tables = self.has_tables or is_table(value) or is_frame(value)
+        if type(value) in URLS:
+            value = _Reduced(url_reduction(value))
+        elif issubclass(type(value), VARYING) and not self.varies:
+            self.varies = portable_reduction(value) is not None
         return super()._object(value)
 
+    def _code(self, code: CodeType) -> bytes:
+        self.varies = self.has_code = True
+        return super()._code(code)
+
     def _parts(self, value: Any) -> bytes:
-        if isinstance(value, dict) and type(value).__eq__ is dict.__eq__:
+        kind = type(value)
+        if kind in MAPPINGS or (isinstance(value, dict) and kind.__eq__ is dict.__eq__):
             # Read the keys first, because the objects in a cycle are numbered in the order they are
             # read.
             pairs = sorted(((self.of(k), v) for k, v in value.items()), key=lambda pair: pair[0])
@@ -137,7 +218,7 @@ class _UnorderedReader(StructureReader):
         else:
             return super()._parts(value)
         attributes = self._state(getattr(value, "__dict__", None))
-        return super()._parts([type(value), attributes, *parts])
+        return super()._parts([kind, attributes, *parts])
 
     def _class(self, cls: type) -> bytes:
         return b"c" + self.of(cls.__name__)
@@ -152,7 +233,38 @@ class _ContentReader(_UnorderedReader):
         return b"A" + self.of(type(value)) + self.of(table_content(value))
 
 
-class _EqualityReader(_ContentReader):
+class _Python312Reader(_ContentReader):
+    _portable_types: tuple[type, ...] = (PurePath,)
+
+    def _object(self, value: Any) -> bytes:
+        if issubclass(type(value), self._portable_types) and (parts := portable_reduction(value)):
+            value = _Reduced(parts)
+        return super()._object(value)
+
+
+class _Python311Reader(_Python312Reader):
+    _portable_types: tuple[type, ...] = PurePath, AttributeError
+
+    def _parts(self, value: Any) -> bytes:
+        is_builtin = isinstance(value, BuiltinFunctionType)  # since 3.12, it has a subclass
+        if is_builtin and isinstance(owner := value.__self__, type) and issubclass(owner, ZoneInfo):
+            return b"n" + self.of(f"{owner.__qualname__}.{value.__name__}")
+        return super()._parts(value)
+
+
+class _PortableReader(_Python311Reader):
+    _portable_types = VARYING
+
+    def _code(self, code: CodeType) -> bytes:
+        # Citizens must agree, and they may not all have a function's file.
+        text = "" if in_replicated_method() else _text_of(code)
+        return b"k" + self.of(text) if text else super()._code(code)
+
+
+_text_of = lru_cache(maxsize=1024)(text_of)
+
+
+class _EqualityReader(_PortableReader):
     def _state(self, state: Any) -> bytes:
         if type(state) is dict and "__pydantic_fields_set__" in state:
             state = {**state, "__pydantic_fields_set__": None}

@@ -147,7 +147,7 @@ class IdempotencyKeys:
         actor group.
         """
         name, _, arguments = operation
-        if not _is_valid(operation):
+        if not _is_valid(operation, context.level):
             return _error(InvalidArguments("the call with an idempotency key is malformed"))
         key, ttl_ms, digest = arguments[:3]
         stamp = context.stamp
@@ -413,10 +413,13 @@ class IdempotencyKeys:
         return TooManyKeys(why)
 
 
-def _is_valid(operation: Operation) -> bool:
+def _is_valid(operation: Operation, level: int) -> bool:
+    most = 128 if level >= Feature.PORTABLE_DIGESTS else 32
     match operation:
         case str(name), _, (str(key), int(ttl_ms), bytes(digest), str(method), *_):
-            fits = 0 < len(key) <= MAX_KEY_LENGTH and 0 < ttl_ms <= MAX_TTL_MS and len(digest) <= 32
+            fits = (
+                0 < len(key) <= MAX_KEY_LENGTH and 0 < ttl_ms <= MAX_TTL_MS and len(digest) <= most
+            )
             return fits and name != "" and method != KEYED
     return False
 

@@ -36,7 +36,7 @@ from paxos_ray.durable.workflows.client.request_names import (
     signal_name,
 )
 from paxos_ray.durable.workflows.client.run_waits import submit_wait
-from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
+from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey, digest_level
 from paxos_ray.handles.sending import Call
 from paxos_ray.machines.actors.calls import Change, Query, Store, change_of, query_of, wire_name
 from paxos_ray.machines.actors.schema.family_rows import Parent
@@ -52,7 +52,6 @@ from paxos_ray.machines.actors.schema.run_rows import WAITING, RunRecord
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.classes.results import value_of
 from paxos_ray.machines.classes.running_method import refuse_nested_call
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replies import RAISED
 from paxos_ray.machines.values.checks import Duration, text
@@ -178,7 +177,7 @@ class Asking:
 
     def _request(self, key: IdempotencyKey, compared: Any) -> OpenRequest:
         call = self._run.group, wire_name(Store.ask_run), ()
-        keyed = key.attach(call, ([], {}), (self._name, compared), {}, Feature.REPLIES)
+        keyed = key.attach(call, ([], {}), (self._name, compared), {}, digest_level(self._client))
         _, _, (_, _, digest, _) = keyed
         request_id = request_id_for(key.key, nonce=secrets.token_hex(6))
         return OpenRequest(request_id, key.key, key.ttl_ms, digest)

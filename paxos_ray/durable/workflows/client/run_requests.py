@@ -48,7 +48,7 @@ from paxos_ray.durable.workflows.reports import (
     read_kept_keys,
     read_status,
 )
-from paxos_ray.handles.idempotency import IdempotencyKey
+from paxos_ray.handles.idempotency import IdempotencyKey, digest_level
 from paxos_ray.handles.sending import Message, send_with_turn
 from paxos_ray.machines.actors.calls import Change, Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import LoadedActor
@@ -70,7 +70,6 @@ from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.actors.starts import recipient_of
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.machines.level import OLDEST_SERVED
 from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.machines.values.reprs import escaped
@@ -267,8 +266,8 @@ class RunRequests:
                 plain = self._name.keeping(content, plain)
             if key is None:
                 return plain
-            # Call digests are stable from this level on. A new client may not know the level yet.
-            return cast("Change[bool]", key.attach(plain, ([], {}), compared, {}, OLDEST_SERVED))
+            level = digest_level(self._client)
+            return cast("Change[bool]", key.attach(plain, ([], {}), compared, {}, level))
 
         if self._send_with_turn(operation(is_committed=True), len(payload), (order, *compared)):
             return True

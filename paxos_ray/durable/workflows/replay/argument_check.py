@@ -9,6 +9,7 @@ from zlib import crc32
 
 from paxos_ray.durable.workflows.diagnostics.identity_hints import describe_argument
 from paxos_ray.durable.workflows.journal import CHANGING
+from paxos_ray.durable.workflows.replay.earlier_pythons import on_earlier_pythons
 from paxos_ray.durable.workflows.replay.field_digests import ARRAYS, AdvisoryDigest, FieldReader
 from paxos_ray.durable.workflows.replay.step_identity import arguments_of
 from paxos_ray.handles.sending import Call
@@ -64,6 +65,7 @@ class ArgumentCheck:
 
     def __init__(self, actor: object, code: str, warn: Callable[[str, str], None]) -> None:
         self._warn = warn
+        self._actor = actor
         self._reader = FieldReader(actor)
         self._code = _CHECKSUM.pack(crc32(code.encode()))
         self._recorded: Mapping[str, bytes] = {}
@@ -169,8 +171,11 @@ class ArgumentCheck:
 
     def _compare(self, key: str, subject: str, call: Call, contents: Contents) -> None:
         recorded = _unpack(self._recorded[key])
+        if all(recorded.get(place, each) == each for place, each in contents.digests.items()):
+            return
+        earlier = [*on_earlier_pythons(lambda: self._read(call, None, FieldReader(self._actor)))]
         for place, digest in contents.digests.items():
-            if recorded.get(place, digest) != digest:
+            if recorded.get(place) not in (None, digest, *(e.digests.get(place) for e in earlier)):
                 field = contents.names[place]
                 what = describe_argument(call, place.argument)
                 if field.name != ARRAYS:
@@ -179,13 +184,17 @@ class ArgumentCheck:
                 self.differences[Difference(key, place, digest)] = field, description
                 self._differing[key] = contents.digests
 
-    def _read(self, call: Call, before: Contents | None = None) -> Contents:
+    def _read(
+        self, call: Call, before: Contents | None = None, reader: FieldReader | None = None
+    ) -> Contents:
         """Digest a call's arguments. After a step, read only those with digests in `before`."""
         contents = Contents({}, {})
         arguments = arguments_of(call)[: 1 << 16]
         numbers = {each.argument for each in before.digests} if before else range(len(arguments))
         for number in sorted(numbers):
-            for name, digest in self._reader.read(arguments[number], bool(before)).items():
+            for name, digest in (
+                (reader or self._reader).read(arguments[number], bool(before)).items()
+            ):
                 place = _Place(number, crc32(name.encode("utf-8", "surrogatepass")))
                 if place.field not in self._changing:
                     contents.digests[place] = bytes.fromhex(digest)[:6]

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.replay.contents import array_content, declared_fields
 from paxos_ray.durable.workflows.replay.step_identity import Seen, digest_of, parts_of
+from paxos_ray.machines.classes.call_digest import MAPPINGS
 from paxos_ray.machines.pickling.array_contents import (
     is_instance,
     is_table,
@@ -145,7 +146,7 @@ class FieldReader:
             part = _Part(digest, {ARRAYS: digest})
         elif not is_builtin and (fields := self._fields(value)) is not None:
             part = self._record(value, fields)
-        elif isinstance(value, dict):
+        elif isinstance(value, MAPPINGS):
             keys = sorted(value, key=partial(digest_of, version=_VERSION))
             if len(keys) <= _MAX_ITEMS and all(type(each) is str for each in keys):
                 part = self._items({each: value[each] for each in keys})

@@ -4,7 +4,6 @@ Journals store these names and digests, so every release must compute the same o
 """
 
 import dataclasses
-import dis
 from binascii import crc_hqx
 from collections.abc import Callable, Iterable, Iterator
 from datetime import date, time, timedelta
@@ -12,10 +11,11 @@ from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
 from hashlib import blake2b
+from http import HTTPStatus
 from inspect import CO_COROUTINE, iscoroutinefunction
 from operator import attrgetter
 from pathlib import PurePath
-from types import CodeType, FunctionType, MethodType
+from types import FunctionType, MethodType
 from typing import Any, Final
 from uuid import UUID
 
@@ -27,16 +27,19 @@ from paxos_ray.durable.workflows.replay.contents import (
     fields_of,
     is_hashed_by_value,
 )
+from paxos_ray.durable.workflows.replay.earlier_pythons import FORMER_STATUS_NAMES, imitated_python
+from paxos_ray.durable.workflows.replay.function_symbols import compiled_symbols, portable_symbols
 from paxos_ray.durable.workflows.run import Run, RunFollower
 from paxos_ray.durable.workflows.steps import Target
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.method_object import MethodObject
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.sending import Call
+from paxos_ray.machines.classes.call_digest import MAPPINGS
 from paxos_ray.machines.pickling.structural_digest import cell_content
 from paxos_ray.machines.values.checks import native
 
-_UNORDERED: Final = (dict, set, frozenset)
+_UNORDERED: Final = (*MAPPINGS, set, frozenset)
 _MAX_CHECKSUMS: Final = 32
 _CACHED: Final = 1024  # the size of each cache
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
@@ -48,6 +51,8 @@ class Seen(dict[int, tuple[bytes, Any]]):
 
     by_type: list[Any] | tuple[()] = ()
     """The objects whose content the digest ignored."""
+    varies = False
+    """Whether an earlier Python may have computed another digest. See `earlier_pythons`."""
 
 
 def target_of(function: Callable[..., Any]) -> Target:
@@ -196,7 +201,7 @@ def parts_of(value: Any, seen: Seen, version: int) -> Any:
     if kind is tuple or kind is list:
         return value
     if kind is FunctionType:
-        return _function_parts(value)
+        return _function_parts(value, seen, version)
     if (
         version >= Version.NAMED_FIELDS
         and isinstance(value, tuple)
@@ -205,13 +210,17 @@ def parts_of(value: Any, seen: Seen, version: int) -> Any:
         return _parts_by_name(value, fields, seen)
     if isinstance(value, _COLLECTIONS):
         return value
-    if isinstance(value, dict):
+    if isinstance(value, MAPPINGS):
         return value.items()
     if kind is MethodType or issubclass(kind, MethodObject):
         name = remote_name(value)
         return [name] if name else [value.__name__, value.__self__]
     if isinstance(value, partial):
         return value.func, value.args, value.keywords
+    if kind is HTTPStatus and version < Version.PORTABLE_DIGESTS:
+        seen.varies = True
+        if imitated_python.get() < 13:
+            return [FORMER_STATUS_NAMES.get(value, value.name)]
     if isinstance(value, Enum):
         return [value.name]
     if isinstance(value, _BY_TEXT):
@@ -258,7 +267,7 @@ def _parts_by_position(value: Any) -> list[Any] | None:
     return None
 
 
-def _function_parts(function: FunctionType) -> list[Any]:
+def _function_parts(function: FunctionType, seen: Seen, version: int) -> list[Any]:
     """Return a function's name and, for a lambda or inner function, its captured values.
 
     Captured values are hidden arguments, but a decorator's closure cells are not.
@@ -267,23 +276,10 @@ def _function_parts(function: FunctionType) -> list[Any]:
     if not is_inner or hasattr(function, "__wrapped__"):
         return [function.__name__]
     cells = map(cell_content, function.__closure__ or ())
-    name = (
-        _lambda_symbols(function.__code__) if function.__name__ == "<lambda>" else function.__name__
-    )
+    name: object = function.__name__
+    if name == "<lambda>" and version >= Version.PORTABLE_DIGESTS:
+        name = portable_symbols(function.__code__)
+    elif name == "<lambda>":
+        seen.varies = True
+        name = compiled_symbols(function.__code__, imitated_python.get() < 14)
     return [name, function.__defaults__, function.__kwdefaults__, *cells]
-
-
-@lru_cache(maxsize=_CACHED)
-def _lambda_symbols(code: CodeType) -> frozenset[object]:
-    """Return the names and constants that identify a lambda, which has no name of its own.
-
-    Bytecode cannot be used because it differs between Python versions.
-    """
-    words: set[object] = set(code.co_names)
-    for each in dis.get_instructions(code):
-        if type(each.argval) is CodeType:
-            words |= _lambda_symbols(each.argval)
-        elif each.opcode in dis.hasconst or each.opname == "LOAD_SMALL_INT":
-            if type(each.argval) in (str, int, float):
-                words.add(each.argval)
-    return frozenset(words)

@@ -26,7 +26,7 @@ Its key is the tag of a step that is releasing what it retains.
 """
 
 RESULT_GONE: Final = b"the result of this call is not stored any more"
-"""A sentinel that replaces a call's digest. Real digests are shorter."""
+"""A sentinel that replaces a call's digest. No real digest has its length."""
 
 _MARK: Final = "\0 step "
 _SUFFIX_LENGTH: Final = len(_MARK) + RUN_HOLDER_LENGTH + TAG_LENGTH
@@ -61,5 +61,5 @@ def holder_in(key: str) -> str:
 
 def id_of_keyed_run(key: str, digest: bytes) -> str:
     """Derive a run ID from a call's idempotency key, so that every retry finds the run."""
-    call = digest[:16]  # the half that all releases compute: see `call_digest`
+    call = digest[:16]  # the form that all releases compute: see `call_digest`
     return blake2b(call + key.encode("utf-8", "surrogatepass"), digest_size=16).hexdigest()
