@@ -42,8 +42,8 @@ FINISHED = {
 
 _AT_LEVEL = """
 import runpy, sys
-from paxos_ray.embedding import running, succession
-running.raise_level = lambda server, _: succession.raise_level(server, {level})
+from paxos_ray.citizen import kept_level
+kept_level.LEVEL = {level}
 runpy.run_path(sys.argv.pop(1), run_name="__main__")
 """
 

@@ -207,7 +207,7 @@ class _UnorderedReader(StructureReader):
         return super()._code(code)
 
     def _parts(self, value: Any) -> bytes:
-        kind = type(value)
+        kind: Any = type(value)
         if kind in MAPPINGS or (isinstance(value, dict) and kind.__eq__ is dict.__eq__):
             # Read the keys first, because the objects in a cycle are numbered in the order they are
             # read.
