@@ -33,6 +33,10 @@ def url_reduction(url: tuple[Any, ...]) -> Reduction:
     return _NEW, (type(url), *url)
 
 
+def _own_reduction(value: Any) -> Any:
+    return value.__reduce_ex__(4)
+
+
 def portable_reduction(value: Any) -> Reduction | None:
     """Return the reduction that equal values share, or None if the value's own is portable."""
     kind: Any = type(value)
@@ -43,18 +47,18 @@ def portable_reduction(value: Any) -> Reduction | None:
             return kind, value.parts  # since 3.13, a path keeps the pieces that it was built from
         case ZoneInfo() if kind.__reduce__ is ZoneInfo.__reduce__:
             return value.__reduce__()[0], (value.key, 1)  # as if it came from the cache
-        case timezone() if len(arguments := kind.__reduce__(value)[1]) > 1:
+        case timezone() if len(arguments := _own_reduction(value)[1]) > 1:
             offset, name = arguments
             return (kind, (offset,)) if name == timezone(offset).tzname(None) else None
         case UUID() if kind is UUID and value.is_safe.value is not None:
             return _NEW, (kind,), {"int": value.int}
         case partial() if kind is partial:  # its `__dict__` is None until something reads it
-            make, arguments, (*call, attributes) = kind.__reduce__(value)
+            make, arguments, (*call, attributes) = _own_reduction(value)
             return (make, arguments, (*call, None)) if attributes == {} else None
         case AttributeError() if kind.__reduce__ is AttributeError.__reduce__:
             return kind, value.args, vars(value) or None
         case _ if "__orig_class__" in getattr(value, "__dict__", ()):  # built as `Box[int](1)`
-            make, arguments, state, *rest = kind.__reduce_ex__(value, 4)
+            make, arguments, state, *rest = _own_reduction(value)
             if type(state) is dict:
                 named = {name: each for name, each in state.items() if name != "__orig_class__"}
                 return make, arguments, named or None, *rest
