@@ -42,7 +42,7 @@ def founder_error(error: ReplayNeedsPython) -> StorageError:
 
 def is_founder_error(error: StorageError) -> bool:
     """Return whether the error came from `founder_error`."""
-    return error.path.startswith(_CALLS)
+    return str(error.path).startswith(_CALLS)
 
 
 def restore_error(error: StorageError, source: str, name: str, at: object) -> StorageError:
@@ -53,7 +53,7 @@ def restore_error(error: StorageError, source: str, name: str, at: object) -> St
     return StorageError(
         source,
         f"{error.why}. Nothing was changed. Make a new backup "
-        f"{_environment(error.path.removeprefix(_CALLS))}: "
+        f"{_environment(str(error.path).removeprefix(_CALLS))}: "
         f"`{restore} && {_command('backup', name, backup, '--address', f'./{folder}')}`. If the "
         "source is encrypted, add decrypt_with and --encrypt-to. Then restore the new backup here "
         "and release the island",

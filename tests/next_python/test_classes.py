@@ -114,8 +114,7 @@ def migrate(shop):
     shop.migrations += 1
 """
 
-SECOND = SHOP.replace("RATE = 2", "RATE = 3").replace("(typing.TypedDict)", "(dict)")
-"""New code, which can also move to an earlier Python, unlike a `TypedDict`."""
+SECOND = SHOP.replace("RATE = 2", "RATE = 3")
 
 PROLOG = """
 import os, time, paxos_ray, shop
@@ -216,7 +215,8 @@ def test_a_class_with_text_needs_no_redeployment(programs):
     assert programs.later(unchanged) == 0
     changed = 'island.upgrade("stock", Shop, migrate).read()[0], island.get("stock").add("c")'
     assert programs.later(changed, SECOND) == (1, 3)
-    assert programs.run(changed, SECOND) == (1, 6), "the second change of Python"
+    # An earlier Python may be unable to load the class, which `deploy` resolves.
+    assert programs.run(f'island.deploy("stock", Shop)\n{changed}', SECOND) == (1, 6)
 
 
 CHANGES = {
@@ -288,8 +288,8 @@ def test_a_class_from_0_18_gains_its_text(programs, call):
     assert programs.run(f"island.{call}.read()") == (0, [2], [])
     assert programs.later("""
         stock = island.get("stock")
-        stock.add("a"), island.upgrade("stock", Shop, migrate).read()
-    """) == (4, (0, [2], []))
+        stock.add("a"), stock.add("b"), island.upgrade("stock", Shop, migrate).read()
+    """) == (4, 2, (0, [2], []))
 
 
 def test_a_backup_needs_no_redeployment(programs):

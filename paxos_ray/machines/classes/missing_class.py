@@ -15,10 +15,10 @@ from paxos_ray.machines.classes.deployed_object import DeployedObject
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.services import ObjectServices
 from paxos_ray.machines.classes.timers import Timers
-from paxos_ray.machines.classes.upgrade import needed_functions
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import CannotSnapshot, ClassNeeded, InvalidSnapshot
 from paxos_ray.machines.pickling.migration_identity import short_name
+from paxos_ray.machines.pickling.missing_code import missing_functions
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 from paxos_ray.machines.pickling.unpickling import CODE_MARK
 from paxos_ray.machines.values.reprs import escaped_lines
@@ -162,8 +162,8 @@ def _has_text(snapshot: dict[str, Any]) -> bool:
         return False
     values = [snapshot["checkpoint"], *(t.payload for _, t in Timers(snapshot.get("timers", ())))]
     # A deployment also replaces the methods of the classes that arrived with values.
-    missing = (name for value in values if CODE_MARK in value for name in needed_functions(value))
-    return not needed_functions(snapshot["class"]) and all(
+    missing = (name for value in values if CODE_MARK in value for name in missing_functions(value))
+    return not missing_functions(snapshot["class"]) and all(
         "." not in short_name(n) for n in missing
     )
 

@@ -13,13 +13,14 @@ from paxos_ray.machines.classes.checkpoints import ObjectState
 from paxos_ray.machines.classes.deployed_class import PYTHON, DeployedClass
 from paxos_ray.machines.classes.results import Refused
 from paxos_ray.machines.classes.timers import TimerOrder, Timers
-from paxos_ray.machines.classes.upgrade import has_same_code, needed_functions
+from paxos_ray.machines.classes.upgrade import has_same_code
 from paxos_ray.machines.errors import ClassNeeded, InvalidClass, format_error
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.by_value import Classes, Key, makes_code, pack, unpack
 from paxos_ray.machines.pickling.changed_classes import FieldMatcher, Mismatch
 from paxos_ray.machines.pickling.layouts import layouts_in
+from paxos_ray.machines.pickling.missing_code import missing_functions
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _REPLACE = "give the new version of the class another name, and let migrate replace the instances"
@@ -144,7 +145,7 @@ class StateMigration:
             and key in self._sent
             and self._catalogue.get(key) is None
             and bool(packed)
-            and not needed_functions(packed)
+            and not missing_functions(packed)
             and not has_same_code(packed, self._sent[key])
         )
 

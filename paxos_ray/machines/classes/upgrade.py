@@ -152,7 +152,7 @@ def compare(
 
 def _compare_code(present: DeployedClass, packed: bytes) -> Comparison:
     is_loaded = present.python == PYTHON
-    if is_loaded or not needed_functions(present.packed):
+    if is_loaded or not missing_functions(present.packed):
         if has_same_code(present.packed, packed):
             return "same"
         old, new = text_fingerprint(present.packed), text_fingerprint(packed)
@@ -174,11 +174,6 @@ def _own_methods(cls: type) -> Set[tuple[str, bool]]:
         for name, is_query in methods_of(cls).items()
         if str(getattr(cls, name).__module__).partition(".")[0] not in sys.stdlib_module_names
     }
-
-
-def needed_functions(packed: bytes) -> list[str]:
-    """Return a pickle's `missing_functions`, except those that only compute annotations."""
-    return [name for name in missing_functions(packed) if not name.endswith("__annotate__")]
 
 
 def text_digest(packed: bytes) -> str:
