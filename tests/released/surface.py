@@ -18,6 +18,8 @@ from importlib import import_module
 from types import UnionType
 from typing import Any
 
+from annotationlib import Format, get_annotations
+
 PACKAGE = "paxos_ray"
 MODULES = ("", "chaos", "core", "machines", "procession", "simulation", "testing")
 """The modules whose `__all__` is for users."""
@@ -127,7 +129,7 @@ class Surface:
         elif not MADE.intersection(aliases) and fields_of(cls) is None:
             if any(name.count(".") == 1 for name in aliases):
                 return None
-        signature = inspect.signature(cls)
+        signature = inspect.signature(cls, annotation_format=Format.STRING)
         hints = self._hints(cls.__init__) | self._hints(cls)
         for parameter in signature.parameters.values():
             private = [c for c in classes_in(hints.get(parameter.name)) if c not in self._aliases]
@@ -139,7 +141,7 @@ class Surface:
         names = set()
         for base in cls.__mro__:
             if is_ours(base.__module__):
-                names |= set(vars(base)) | set(inspect.get_annotations(base))
+                names |= set(vars(base)) | set(get_annotations(base, format=Format.STRING))
         for name in names:
             if not name.startswith("_") or PROTOCOLS.fullmatch(name):
                 if not self._is_internal(cls, name):
@@ -200,7 +202,7 @@ class Surface:
 
     def _function(self, function: Any, bound: bool = False) -> dict[str, Any]:
         try:
-            signature = inspect.signature(function)
+            signature = inspect.signature(function, annotation_format=Format.STRING)
         except ValueError:
             return {"is": "function", "arguments": [], "async": False, "class": []}
         declared = parameters(signature)
@@ -219,7 +221,9 @@ class Surface:
 
     def _hints(self, thing: Any) -> dict[str, Any]:
         try:
-            return typing.get_type_hints(thing, localns=self._missing(thing))
+            return typing.get_type_hints(
+                thing, localns=self._missing(thing), format=Format.FORWARDREF
+            )
         except (NameError, TypeError, AttributeError):
             return {}
 
@@ -239,7 +243,9 @@ def is_ours(module: str) -> bool:
 def classes_in(hint: Any) -> Iterator[type]:
     """All classes that a type hint names."""
     origin = typing.get_origin(hint)
-    if isinstance(origin or hint, type):
+    if isinstance(alias := origin or hint, typing.TypeAliasType):
+        yield from classes_in(alias.__value__)
+    elif isinstance(origin or hint, type):
         yield origin or hint
     if origin is not typing.Literal:
         for part in typing.get_args(hint):
