@@ -84,12 +84,14 @@ def test_each_call_message_and_timer_counts_once(tmp_path: Path) -> None:
 
 
 def test_an_old_host_takes_starts_and_resumes_the_runs_of_new_hosts(tmp_path: Path) -> None:
-    """The island has the highest level, which the old host's release does not know."""
+    """The island keeps its level, so new hosts write journals that the old release can replay."""
     release = SERVED
     packages = Packages(tmp_path, release)
-    packages.upgrade()
     with old_and_new(packages) as (old, new):
-        new.ask("str(island := paxos_ray.launch('shop', 1, progress=False))")
+        old.ask("str(paxos_ray.launch('shop', 3, progress=False))")
+        packages.upgrade()
+        new.ask("str(island := paxos_ray.attach('shop'))")
+        new.ask("str(island.renew(keep_level=True, timeout_s=LIMIT_S, progress=False))")
         old.ask(f"globals().update(runpy.run_path({str(JOBS)!r}))")
         old.ask("str(paxos_ray.attach('shop').actors('jobs', WaitingJob, hosts=2))")
         new.ask("str(jobs := island.actors('jobs')), str(runs := [])")
