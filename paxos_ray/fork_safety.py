@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 type Hook = Callable[[], object]
@@ -69,17 +69,6 @@ def module_lock[T](namespace: dict[str, Any], name: str, create: Callable[[], T]
     """
     _locks.append((namespace, name, create))
     return create()
-
-
-def renew_property_locks[T](cls: type[T]) -> type[T]:
-    """Decorate a class so that a forked child replaces the locks of its cached properties.
-
-    In Python 3.11, each `cached_property` has one lock for all instances.
-    """
-    members = vars(cls).copy().values()
-    properties = (vars(each) for each in members if isinstance(each, cached_property))
-    _locks.extend((fields, "lock", threading.RLock) for fields in properties if "lock" in fields)
-    return cls
 
 
 @contextmanager

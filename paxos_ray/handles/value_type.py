@@ -16,7 +16,6 @@ from pydantic_core import to_jsonable_python
 
 from paxos_ray.handles.typed import UnreadableValue
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass, format_error
-from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.stripped_classes import repair_classes_in
 from paxos_ray.machines.values.checks import native
 from paxos_ray.machines.values.digest import same
@@ -29,9 +28,7 @@ _PLAIN = ATOMS | EXTENDED | {bytearray, dict, list, tuple, *_SETS}
 _MAX_PROBLEMS_SHOWN = 5
 
 # Not strict, because a strict type rejects the stored form of its own enums and dataclasses.
-_READ_OPTIONS: dict[str, Any] = {"strict": False}
-if "by_name" in signature_of(TypeAdapter.validate_python).parameters:  # pydantic 2.11
-    _READ_OPTIONS["by_name"] = True
+_READ_OPTIONS: dict[str, Any] = {"strict": False, "by_name": True}
 
 
 class ValueType:
@@ -103,7 +100,7 @@ class ValueType:
 def _adapter(of: Any) -> TypeAdapter[Any]:
     repair_classes_in(of)
     adapter = TypeAdapter(of)
-    if not getattr(adapter, "pydantic_complete", True):  # pydantic 2.10+ defers the error
+    if not adapter.pydantic_complete:  # pydantic defers the error
         adapter.rebuild(_types_namespace={})
     return adapter
 

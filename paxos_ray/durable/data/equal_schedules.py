@@ -11,7 +11,6 @@ from functools import cache, cached_property
 from typing import Any, Protocol
 
 from paxos_ray.durable.data.effects import ActiveTimer, TimerOrder
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.machines.actors.schema.rows import CANCEL
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -34,7 +33,6 @@ def has_one_pickle(args: tuple[Any, ...]) -> bool:
     return len(args) <= 1 and ATOMS.issuperset(map(type, args))
 
 
-@renew_property_locks
 class EqualSchedules:
     """Compares the schedules that one invocation sets with the `timers` of the actor `key`."""
 

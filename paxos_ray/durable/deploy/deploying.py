@@ -15,7 +15,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
-from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.actors import HOSTS_TIMEOUT_S, Actors, serves_current_code
@@ -28,7 +27,6 @@ from paxos_ray.durable.code.program_code import ProgramCode
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
-    is_explicit,
     required_variables_of,
     source_of,
 )
@@ -58,7 +56,6 @@ from paxos_ray.machines.actors.calls import ALL_SUMMARIES, Store, change_of, que
 from paxos_ray.machines.actors.schema.answers import Summary
 from paxos_ray.machines.actors.turns.hosts import StoredDeployment
 from paxos_ray.machines.errors import AlreadyDeployed, InvalidClass, IslandHeld
-from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.applications import (
     VERSION_PACKAGE,
     is_importing_stored_version,
@@ -144,8 +141,6 @@ class _Deployer:
     def deploy(self, limit_s: float | None, progress: bool | None) -> Actors[Any]:
         client = self._client
         name = self._name
-        if is_explicit(self._wanted.args):  # otherwise nothing could create its actors
-            feature_level.require(client, Feature.CREATED_ACTORS, limit_s)
         before = read_group(client, name)
         code, files = self._describe(before, limit_s)
         variables = self._variables_of_hosts(before)

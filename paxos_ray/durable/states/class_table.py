@@ -18,7 +18,7 @@ from paxos_ray.durable.states.state_pickling import DeployedClassLoader
 from paxos_ray.machines.pickling.by_value import Key, keep_pickle, key_of, load_class
 from paxos_ray.machines.pickling.bytecode import imported_by
 from paxos_ray.machines.pickling.code_observers import on_loaded
-from paxos_ray.machines.pickling.missing_code import stubs_in
+from paxos_ray.machines.pickling.stripped_classes import repair_class
 from paxos_ray.machines.pickling.structural_digest import examine_class
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
@@ -77,6 +77,9 @@ class ClassTable:
                 loader.load()
         for scope in loader.importing:  # cloudpickle reset the builtins; inner functions need them
             scope["__builtins__"] = self.builtins
+        for cls in loader.new_classes:
+            with suppress(Exception):  # reading annotations runs the user's code
+                repair_class(cls)
         objects = loader.memo.copy()
         values = objects.values()
         loader.memo.clear()  # break a reference cycle that the garbage collector cannot see
@@ -107,8 +110,7 @@ class ClassTable:
     def add(self, key: Key, packed: bytes) -> type:
         """Register and return a class that arrived with a value. The first thread wins."""
         cls: type = self.load(packed)
-        if stubs_in(packed):  # regenerated methods would not run on the class's own Python
-            keep_pickle(cls, packed)
+        keep_pickle(cls, packed)
         self._arrived.setdefault(key, {hash(packed): digest_of(code_in(cls))})
         return self.classes.setdefault(key, cls)
 

@@ -191,11 +191,6 @@ class StateReducer:
                 "when the actor leaves a host's memory: use an attribute marked with "
                 "@paxos_ray.transient"
             )
-        if cls.__module__ == "itertools" and sys.version_info < (3, 14):
-            self._warn(
-                f"a stored `itertools.{cls.__name__}` may not load on Python 3.14, which cannot "
-                "pickle it. Keep a list and an index instead"
-            )
         if is_ray_handle(cls):
             self._warn(f"actor state contains a Ray actor handle. {HANDLE_ADVICE}")
             self.needs_loader = True

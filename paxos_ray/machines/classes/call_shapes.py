@@ -63,10 +63,6 @@ def mismatch(parameters: tuple[Fields, ...], count: int, keywords: tuple[str, ..
             for name, kind, has_default in parameters
         ]
     )
-    if any(kind == Parameter.VAR_KEYWORD for _, kind, _ in parameters):
-        # `**kwargs` accepts these names, but `bind` misses that before Python 3.12.
-        unnamed = [name for name, kind, _ in parameters if kind == Parameter.POSITIONAL_ONLY]
-        keywords = tuple(each for each in keywords if each not in unnamed)
     try:
         signature.bind(*range(1 + count), **dict.fromkeys(keywords))
     except TypeError as error:

@@ -8,7 +8,6 @@ from functools import cached_property
 from io import BytesIO
 from typing import Any
 
-from paxos_ray.fork_safety import renew_property_locks
 from paxos_ray.machines.classes.call_digest import signatures_of
 from paxos_ray.machines.classes.constant_finder import unpicklable
 from paxos_ray.machines.classes.constant_guard import ConstantGuard
@@ -51,7 +50,6 @@ from paxos_ray.machines.pickling.user_modules import including_package_of, is_us
 log = logging.getLogger("paxos_ray")
 
 
-@renew_property_locks
 class DeployedClass:
     """A loaded class with its methods, hooks and constants.
 

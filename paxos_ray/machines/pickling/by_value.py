@@ -48,6 +48,7 @@ from paxos_ray.machines.pickling.class_loader import was_sent as was_sent
 from paxos_ray.machines.pickling.code_observers import observed
 from paxos_ray.machines.pickling.fingerprint import fingerprint
 from paxos_ray.machines.pickling.host_packer import host_packer_of
+from paxos_ray.machines.pickling.missing_code import stubs_in
 from paxos_ray.machines.pickling.outlines import (
     error_stand_in,
     generic_model,
@@ -56,7 +57,7 @@ from paxos_ray.machines.pickling.outlines import (
     is_stand_in,
     outline_of,
 )
-from paxos_ray.machines.pickling.stored_code import is_stub, reduce_code
+from paxos_ray.machines.pickling.stored_code import has_bare_bytecode, is_stub, reduce_code
 from paxos_ray.machines.pickling.unpickling import Unpickler, loads
 from paxos_ray.machines.pickling.user_modules import (
     MAIN_MODULES,
@@ -366,8 +367,12 @@ def pack_class(cls: type, new_buffer: BytesIO | None = None) -> bytes:
 
 
 def keep_pickle(cls: type, packed: bytes) -> None:
-    """Make `pack_class` return the pickle that a class was loaded from."""
-    _class_pickles[cls] = packed
+    """Make `pack_class` return the pickle that a class came from, if it has another Python's code.
+
+    The class's regenerated methods would not run on an earlier release with that Python.
+    """
+    if has_bare_bytecode(packed) and stubs_in(packed):
+        _class_pickles[cls] = packed
 
 
 def pack_for_hosts(classes: Iterable[type], buffer: BytesIO, reduce: Reduce) -> bytes:
@@ -627,7 +632,9 @@ def class_of_caller(key: Key, packed: bytes, load: Callable[[bytes], type]) -> t
     if isinstance(local, type):
         return local
     if key not in _caller_classes:
-        _caller_classes[key] = _same_class(load(packed))
+        arrived = load(packed)
+        keep_pickle(arrived, packed)
+        _caller_classes[key] = _same_class(arrived)
     return _caller_classes[key]
 
 

@@ -6,7 +6,6 @@ fill up as the class is used. Fingerprints exclude this data. A class with none 
 """
 
 import re
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Flag
@@ -33,9 +32,6 @@ _PYDANTIC_DERIVED = frozenset(
 
 _ADDRESS = re.compile(r":\d{6,}")
 """Matches the `id` of a class inside a pydantic schema reference."""
-
-_IS_SIGN_IN_BYTECODE = sys.version_info >= (3, 14)
-"""Whether a function's bytecode depends on the sign of a constant."""
 
 _SHARED_FUNCTIONS = ("_dataclass_getstate", "_dataclass_setstate", "_replace")
 """The shared functions that `dataclasses` adds to classes.
@@ -127,12 +123,7 @@ class CodeReader(StructureReader):
     def _code(self, code: CodeType) -> bytes:
         if code.co_name == "__hash__" and code.co_filename.startswith("<attrs generated"):
             # The generated code contains a salted hash of the class's name.
-            if _IS_SIGN_IN_BYTECODE:
-                return self.of((code.co_name, code.co_names))
-            constants = tuple(
-                0 if type(constant) is int else constant for constant in code.co_consts
-            )
-            code = code.replace(co_consts=constants)
+            return self.of((code.co_name, code.co_names))
         return super()._code(code)
 
 

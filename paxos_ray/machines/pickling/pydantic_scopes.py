@@ -1,8 +1,8 @@
 """Keeps the variables that pydantic captures out of pickles, since they may be secrets.
 
-To resolve annotations later, a model captures all variables of the function that defined it and,
-before pydantic 2.10, its module's variables. A `validate_call` function captures both. The
-variables are no longer needed once the validators are built.
+To resolve annotations later, a model captures all variables of the function that defined it. A
+`validate_call` function also captures its module's variables. They are no longer needed once the
+validators are built.
 """
 
 from collections.abc import Callable

@@ -29,6 +29,7 @@ from paxos_ray.machines.pickling.function_text import (
     definition_of,
     located,
 )
+from paxos_ray.machines.pickling.structural_digest import structural_digest
 
 PYTHON = "{}.{}".format(*sys.version_info)
 """This Python's major and minor version, which determine bytecode compatibility."""
@@ -103,7 +104,11 @@ def reduce_code(code: CodeType, keeps_file: bool = False) -> Reduction:
 @lru_cache(maxsize=1024)
 def _stored(code: CodeType, name: str, file: str, _: _Origin | None) -> tuple[Any, ...]:
     """Return `load_code`'s arguments. Equal code can differ in the other parameters."""
-    bytecode = marshal.dumps(_in_file(code, file), _MARSHAL_VERSION)
+    moved = _in_file(code, file)
+    try:
+        bytecode = marshal.dumps(moved, _MARSHAL_VERSION)
+    except ValueError:  # only the latest version can write a constant slice, as in `text[:3]`
+        bytecode = marshal.dumps(moved)
     function = FunctionText(name, text_of(code), code.co_freevars)
     _note_origin(code, function)  # equal code in a stored value may be bare, and have no file
     return *function, PYTHON, bytecode
@@ -171,7 +176,7 @@ def load_bare_code(*fields: Any) -> CodeType:
     bare = BareCode(*fields)
     if bare.python == PYTHON:
         return CodeType(*fields)
-    content = marshal.dumps(fields, _MARSHAL_VERSION)
+    content = structural_digest(fields)
     return _stub(bare.qualname, bare.freevars, bare.python, content, (CodeType, fields))
 
 

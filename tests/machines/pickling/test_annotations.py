@@ -13,8 +13,6 @@ from paxos_ray.machines.pickling.fingerprint import fingerprint
 if TYPE_CHECKING:
     from decimal import Decimal
 
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="it needs deferred annotations")
-
 PROGRAM = """
 import dataclasses, threading, typing
 import attrs, paxos_ray, pydantic

@@ -275,7 +275,7 @@ def saver(island):
 
 
 def ledger(island):
-    return island.handle("ledger").add("b")
+    return island.get("ledger").add("b")
 
 
 def status(island):

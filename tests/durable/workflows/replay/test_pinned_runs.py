@@ -16,6 +16,7 @@ from paxos_ray.machines import Replica
 from paxos_ray.machines.actors.calls import Store
 from tests.durable import outside
 from tests.durable.runs import attempts, ignores_unheard_errors, reaches
+from tests.support.foreign_code import without_text
 from tests.support.soon import SOON_S, until
 
 SOURCE = """
@@ -407,11 +408,13 @@ def test_a_changed_file_pauses_old_runs_until_they_are_moved(
     del sys.modules["prompts"]
 
 
-def test_code_of_another_python_pauses_its_runs(island, release):
+def test_code_of_another_python_without_text_pauses_its_runs(island, release):
     run = begin(release("old"))
     release("new")
     store = store_of(island)
-    store._hosts.kept.get(1)["python"] = "2.7"
+    kept = store._hosts.kept.get(1)
+    kept["python"] = "2.7"
+    kept["code"] += without_text("2.7")
     run.signal("go")
     error = reaches(run, "paused").error
     assert "pinned to version 1, which cannot be loaded" in error and "Python 2.7" in error
