@@ -78,6 +78,7 @@ class PythonNeeds:
             for number in sorted({current, *store.hosts.kept.uses} - {0}):
                 version = known.get((store, number)) or self._examine(name, store, number)
                 self._versions[store, number] = version
+                searches: list[tuple[_Search, Table[Any, Any]]]
                 searches = [(each, store.tables.run_versions) for each in version.runs]
                 if number == current:
                     searches += [(each, store.tables.states) for each in version.actors]

@@ -73,7 +73,8 @@ def compiled(function: FunctionText) -> CodeType:
     code: CodeType = compile(tree, file, "exec", flags, dont_inherit=True)
     for _ in ("class", "outer function", "function"):
         code = next(each for each in code.co_consts if type(each) is CodeType)
-    return _renamed(code, code.co_qualname, function.qualname).replace(co_name=name)
+    code = _renamed(code, code.co_qualname, function.qualname)
+    return code.replace(co_name=name)
 
 
 def _renamed(value: Any, old: str, new: str) -> Any:
