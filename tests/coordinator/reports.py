@@ -13,7 +13,7 @@ NODES = (Node("node", "10.0.0.1", "", 1.0),)
 
 def report(answering: str = "abc", wanted: int = 3, **fields: Any) -> IslandReport:
     """A report in which these citizens have answered, with these fields."""
-    own: Any = dict.fromkeys(CitizenReport._fields)
+    own: Any = dict.fromkeys(CitizenReport._fields) | {"python_needs": ()}
     own |= {"node": "node", "applied": Position(1, 1), "log_weight": 0, "queue_weight": 0, **fields}
     citizens = tuple(CitizenReport(**{**own, "id": id}) for id in answering)
     shaped = len(answering) == wanted

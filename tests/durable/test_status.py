@@ -17,7 +17,12 @@ from tests.durable.group_summary import BACKLOG, SUMMARY
 
 def status_with(*stores: Any) -> IslandStatus:
     """The status if citizens report these stores, and each has applied more than the one before."""
-    blank: Any = {**dict.fromkeys(CitizenReport._fields), "log_weight": 0, "queue_weight": 0}
+    blank: Any = {
+        **dict.fromkeys(CitizenReport._fields),
+        "python_needs": (),
+        "log_weight": 0,
+        "queue_weight": 0,
+    }
     reports = tuple(
         CitizenReport(**{**blank, "id": id, "applied": Position(1, n), "stores": each})
         for n, (id, each) in enumerate(zip("abc", stores, strict=False))

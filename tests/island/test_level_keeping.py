@@ -280,7 +280,7 @@ def test_a_second_interrupt_does_not_end_the_attempt(cluster):
 
 @pytest.mark.parametrize(
     ("level", "kept", "seen"),
-    [(OLD, OLD - 1, 0), (OLD, OLD, OLD), (OLDEST_SERVED, OLDEST_SERVED - 1, OLDEST_SERVED)],
+    [(OLD + 1, OLD, 0), (OLD, OLD, OLD), (OLDEST_SERVED, OLDEST_SERVED - 1, OLDEST_SERVED)],
 )
 def test_new_citizens_find_no_kept_level_below_the_islands(cluster, level, kept, seen):
     """They would offer it until they have the state."""

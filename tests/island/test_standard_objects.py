@@ -160,10 +160,13 @@ def test_a_handle_has_all_methods_of_its_machine(island: Island, machine: Any) -
     by_wire_name = {
         verb.wire_name.partition(".")[2]: verb for verb in verbs if hasattr(verb, "wire_name")
     }
-    assert set(by_wire_name) == {*machine.changes, *machine.queries}
+    declared = {**machine.changes, **machine.queries}
+    if machine.kind == "rate_limiter":
+        del declared["claim"]  # only old logs contain it
+    assert set(by_wire_name) == set(declared)
     assert all(verb.reads is (name in machine.queries) for name, verb in by_wire_name.items())
     assert all(inspect.getdoc(verb) for verb in by_wire_name.values())
-    for name, table in (*machine.changes.items(), *machine.queries.items()):
+    for name, table in declared.items():
         assert list(by_wire_name[name].__signature__.parameters) == list(table.parameters)
     again = pickle.loads(pickle.dumps(handle))
     assert (type(again), again.name) == (type(handle), "complete")
