@@ -18,6 +18,7 @@ from tests.support.soon import until
 FILE = HERE / "journal-3" / "orders.pickle"
 TRIPS = FILE.with_stem("trips")
 NOTICES = HERE / "journal-4" / "notices.pickle"
+RECEIPTS = HERE / "journal-5" / "receipts.pickle"
 
 
 def module_with(old: str = "", new: str = "", file: Path = FILE) -> ModuleType:
@@ -52,9 +53,16 @@ def notices(island: testing.LocalIsland) -> None:
     until(lambda: run.status().waits_for == "the signal 'go'")
 
 
+def receipts(island: testing.LocalIsland) -> None:
+    """A run whose steps are a lambda and a call with a path and a time zone."""
+    group = island.actors("receipts", module_with(file=RECEIPTS).Receipt, hosts=1)
+    run = group["a"].file.options(run_id="first").start()
+    until(lambda: run.status().waits_for == "the signal 'go'")
+
+
 def main() -> None:
     """Write the files that do not exist: what was released stays as it is."""
-    for file, fill in ((FILE, orders), (TRIPS, trips), (NOTICES, notices)):
+    for file, fill in ((FILE, orders), (TRIPS, trips), (NOTICES, notices), (RECEIPTS, receipts)):
         if not file.exists():
             with testing.island(replay=False) as island:
                 fill(island)

@@ -85,6 +85,14 @@ def test_runs_of_version_4_have_the_functions_that_they_had(source_of, old, new,
         assert run.result(SOON_S) == ["mail to ann", "SMS to ann", "mail to ann"]
 
 
+def test_a_run_of_version_5_continues(source_of):
+    with testing.island() as island:
+        receipts = resume(island, contents.RECEIPTS, source_of(contents.RECEIPTS).Receipt)
+        run = receipts.run("a", "first")
+        run.signal("go", None)
+        assert run.result(SOON_S) == ["1 at CET", {"text": "1 at"}]
+
+
 def test_an_undo_of_version_3_keeps_waiting_for_its_child(source_of):
     with testing.island(replay=False) as island:
         trips = resume(island, contents.TRIPS, source_of(contents.TRIPS).Trip)
