@@ -56,9 +56,8 @@ def test_ray_still_looks_for_that_file() -> None:
     assert f'expanduser("~/{BOOTSTRAP_CONFIG}")' in source.read_text()
 
 
-@pytest.mark.parametrize("script", ["run", "versions"])
-def test_the_gate_runs_demos_and_examples_with_that_home(script: str) -> None:
-    lines = (ROOT / ".ci" / script).read_text().splitlines()
+def test_the_gate_runs_demos_and_examples_with_that_home() -> None:
+    lines = (ROOT / ".ci" / "run").read_text().splitlines()
     starting = [line for line in lines if re.search(r'paxos-ray"? (?!swarm)|examples/', line)]
     assert starting
     assert [line for line in starting if " -m tests " not in line] == []

@@ -25,8 +25,6 @@ STILL_NEEDED = {
     ("citizen/scrubbing/earlier_releases.py", "ERASURE"),
     ("citizen/scrubbing/earlier_releases.py", "SCRUB"),
     ("storage/backups/frames.py", "FRAMED_BACKUPS"),
-    # Stored requests have digests of this level.
-    ("durable/workflows/client/asking.py", "REPLIES"),
     # A replicated method that uses a handle must fail on replay as it did originally.
     ("durable/actors.py", "CREATED_ACTORS"),
     ("handles/methods.py", "DURABLE_ACTORS"),

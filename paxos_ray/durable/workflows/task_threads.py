@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 this_thread = threading.local()
-"""Its `__dict__` identifies the current thread. Unlike a thread ID, that is never reused."""
+"""A local whose `__dict__` identifies the current thread. Unlike an ID, that is never reused."""
 
 
 def adopt_tasks(tasks: Iterable[asyncio.Task[Any]]) -> None:

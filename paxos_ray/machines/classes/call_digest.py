@@ -14,12 +14,13 @@ share a form. See `is_same_call`. Most calls have one. The others are:
 
 import builtins
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, reduce
 from hashlib import blake2b
 from inspect import Parameter
+from operator import getitem, or_
 from pathlib import PurePath
-from types import BuiltinFunctionType, CodeType
-from typing import Any, Final, NamedTuple
+from types import BuiltinFunctionType, CodeType, UnionType
+from typing import Any, Final, Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 from paxos_ray.machines.classes.decorators import methods_of
@@ -54,9 +55,9 @@ class CallForms(NamedTuple):
     """The digests of a call with an argument that Pythons do not agree on."""
 
     portable: bytes
-    """The same on every Python, however the arguments were built."""
+    """The digest that every Python computes, however the arguments were built."""
     earlier: tuple[bytes, ...]
-    """What releases up to 0.18 computed on Python 3.11 and on 3.12.
+    """What releases up to 0.18 computed on Python 3.11 and on 3.12, for each spelling of a union.
 
     On later versions, they computed the same as `call_digest`. No form reproduces the bytecode of
     another Python.
@@ -145,7 +146,10 @@ def equality_digest(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
 
 
 def _forms_of(call: object, reader: _UnorderedReader) -> CallForms:
-    earlier = _digest_with(_Python311Reader, call), _digest_with(_Python312Reader, call)
+    kinds: list[type[StructureReader]] = [_Python311Reader, _Python312Reader]
+    if reader.has_union:
+        kinds += _Python311UnionReader, _Python312UnionReader
+    earlier = tuple(_digest_with(kind, call) for kind in kinds)
     return CallForms(_digest_with(_PortableReader, call), earlier, reader.has_code)
 
 
@@ -191,6 +195,7 @@ class _UnorderedReader(StructureReader):
 
     has_tables = False
     has_code = False
+    has_union = False
     varies = False
     """Whether the value has other `CallForms`."""
 
@@ -198,6 +203,10 @@ class _UnorderedReader(StructureReader):
         self.has_tables = self.has_tables or is_table(value) or is_frame(value)
         if type(value) in URLS:
             value = _Reduced(url_reduction(value))
+        elif type(value) is UnionType:
+            self.varies = self.has_union = True
+        elif value is Literal:
+            self.varies = True
         elif issubclass(type(value), VARYING) and not self.varies:
             self.varies = portable_reduction(value) is not None
         return super()._object(value)
@@ -235,8 +244,17 @@ class _ContentReader(_UnorderedReader):
 
 class _Python312Reader(_ContentReader):
     _portable_types: tuple[type, ...] = (PurePath,)
+    _reads_old_types = True
+
+    def _reduce_union(self, members: tuple[Any, ...]) -> Reduction:
+        """Return the reduction that `int | None` had up to Python 3.13."""
+        return reduce, (or_, members)
 
     def _object(self, value: Any) -> bytes:
+        if self._reads_old_types and type(value) is UnionType:
+            value = _Reduced(self._reduce_union(value.__args__))
+        elif self._reads_old_types and value is Literal:
+            value = _special_form("_LiteralSpecialForm", "Literal")
         if issubclass(type(value), self._portable_types) and (parts := portable_reduction(value)):
             value = _Reduced(parts)
         return super()._object(value)
@@ -252,8 +270,24 @@ class _Python311Reader(_Python312Reader):
         return super()._parts(value)
 
 
+class _Python312UnionReader(_Python312Reader):
+    def _reduce_union(self, members: tuple[Any, ...]) -> Reduction:
+        """Return the reduction that `Optional[int]` had up to Python 3.13."""
+        return getitem, (_special_form("_SpecialForm", "Union"), members)
+
+
+class _Python311UnionReader(_Python312UnionReader, _Python311Reader):
+    pass
+
+
+def _special_form(kind: str, name: str) -> object:
+    """Return a stand-in for a member of an earlier Python's `typing`."""
+    return type(kind, (), {"__reduce_ex__": lambda *_: name})()
+
+
 class _PortableReader(_Python311Reader):
     _portable_types = VARYING
+    _reads_old_types = False
 
     def _code(self, code: CodeType) -> bytes:
         # Citizens must agree, and they may not all have a function's file.

@@ -61,7 +61,9 @@ def compiled(function: FunctionText) -> CodeType:
     # Private names such as `self.__total` are mangled with the nearest class's name.
     classes = [a for a, b in zip(outer, parts[1:], strict=True) if "<" not in a and b != "<locals>"]
     free = ", ".join(function.free)
-    tree: Any = ast.parse(f"class {['_', *classes][-1]}:\n def {_OUTER}({free}): pass")
+    # Inside a class, a function that mentions `super` would capture `__class__`.
+    scope = f"class {classes[-1]}" if classes else "def _()"
+    tree: Any = ast.parse(f"{scope}:\n def {_OUTER}({free}): pass")
     tree.body[0].body[0].body = (definition,) = ast.parse(function.text).body
     if free and not isinstance(definition, ast.Expr):
         # A stored closure has a cell for each variable, even one that only an annotation used.
@@ -71,7 +73,7 @@ def compiled(function: FunctionText) -> CodeType:
     linecache.cache[file] = len(function.text), None, function.text.splitlines(keepends=True), file
     flags = 0 if function.text.endswith(EVALUATES_ANNOTATIONS) else _STRING_ANNOTATIONS
     code: CodeType = compile(tree, file, "exec", flags, dont_inherit=True)
-    for _ in ("class", "outer function", "function"):
+    for _ in ("scope", "outer function", "function"):
         code = next(each for each in code.co_consts if type(each) is CodeType)
     code = _renamed(code, code.co_qualname, function.qualname)
     return code.replace(co_name=name)

@@ -8,18 +8,35 @@ from contextlib import suppress
 from dataclasses import dataclass
 from types import FunctionType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from paxos_ray.machines.pickling.stored_code import is_generated, is_stub
 
+_lost: WeakKeyDictionary[type, list[str]] = WeakKeyDictionary()
+"""The names of each class's regenerated methods, which are no longer recognizable as stubs."""
+
 
 def regenerate_methods(cls: type) -> None:
-    """Replace the stubs of generated methods in a class that was just unpickled."""
+    """Replace the stubs of generated methods in a class that was just unpickled.
+
+    A subclass that the class refers to is filled first, when it cannot inherit anything yet.
+    """
+    _regenerate(cls)
+    for subclass in type.__subclasses__(cls):
+        regenerate_methods(subclass)
+
+
+def _regenerate(cls: type) -> None:
     members = vars(cls).copy()
     is_tuple = "_fields" in members and issubclass(cls, tuple)
     if not is_tuple and "__dataclass_fields__" not in members:
         return
     lost = [name for name, member in members.items() if _is_lost(member, is_tuple)]
-    if lost:
+    if lost := lost or _lost.get(cls, []):
+        _lost[cls] = lost
+        fields = members.get("__dataclass_fields__", {}).values()
+        if not all(hasattr(each, "name") for each in fields):
+            return  # a base's field is still being loaded
         twin = _named_tuple_like(cls) if is_tuple else _dataclass_like(cls)
         for name in lost:
             if name in vars(twin):

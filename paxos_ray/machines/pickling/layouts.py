@@ -73,6 +73,8 @@ def layouts_in(packed: bytes) -> Mapping[Key, Layout]:
     for record in sorted(reader.classes, key=lambda each: each is not pickled):
         maker = record.origin[1]
         is_enum = maker == "_make_skeleton_enum"
+        if record.state is None and not is_enum:
+            continue  # a discarded duplicate of a class that one of its bases refers to
         layout = _enum_layout(record.args[3]) if is_enum else _layout(_attributes(record))
         layouts.setdefault(CLASS_MAKERS[maker](record.args), layout)
     return layouts

@@ -194,7 +194,8 @@ def refuse(name: str, python: str, _digest: str) -> NoReturn:
     """Raise a stub's error. The digest makes the stubs of different code unequal."""
     raise ClassNeeded(
         f"the stored function {name} was compiled by Python {python} and has no source text, so "
-        f"it cannot run on Python {PYTHON}. Replace it, for example in a migration"
+        f"it cannot run on Python {PYTHON}. Replace it, for example in a migration; a "
+        "replicated class migrates only if its code has changed"
     )
 
 

@@ -62,7 +62,7 @@ def loads(packed: bytes, *, buffers: Sequence[memoryview] = ()) -> Any:
 
 
 def loads_in_place(packed: memoryview, *, buffers: Sequence[memoryview] = ()) -> Any:
-    """Like `loads`, but without copying a large pickle unless it contains code."""
+    """Unpickle a value as `loads` does, copying its pickle only if that contains code."""
     size = _SEARCH_BYTES + len(CODE_MARK)
     pieces = (bytes(packed[at : at + size]) for at in range(0, len(packed), _SEARCH_BYTES))
     if any(CODE_MARK in piece for piece in pieces):
