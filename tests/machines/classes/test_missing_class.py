@@ -3,7 +3,6 @@
 import pickle
 from typing import Any
 
-import cloudpickle
 import pytest
 
 from paxos_ray.machines import (
@@ -224,7 +223,7 @@ def test_an_object_that_waits_on_one_citizen_waits_on_newcomers(shop: Shop) -> N
 def bare(cls: type) -> bytes:
     """Pickle a class as release 0.18 did."""
     with by_value._by_value():
-        return cloudpickle.dumps(cls)
+        return by_value._pickling.dumps(cls)  # Ray's copy, once any test has imported it
 
 
 def test_an_unchanged_class_gains_its_text_from_its_level(log: Any) -> None:
