@@ -75,8 +75,8 @@ def compiled(function: FunctionText) -> CodeType:
     code: CodeType = compile(tree, file, "exec", flags, dont_inherit=True)
     for _ in ("scope", "outer function", "function"):
         code = next(each for each in code.co_consts if type(each) is CodeType)
-    code = _renamed(code, code.co_qualname, function.qualname)
-    return code.replace(co_name=name)
+    renamed: CodeType = _renamed(code, code.co_qualname, function.qualname)
+    return renamed.replace(co_name=name)
 
 
 def _renamed(value: Any, old: str, new: str) -> Any:

@@ -22,7 +22,8 @@ def regenerate_methods(cls: type) -> None:
     A subclass that the class refers to is filled first, when it cannot inherit anything yet.
     """
     _regenerate(cls)
-    for subclass in type.__subclasses__(cls):
+    subclasses: list[type] = type.__subclasses__(cls)
+    for subclass in subclasses:
         regenerate_methods(subclass)
 
 
