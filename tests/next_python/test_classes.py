@@ -14,8 +14,7 @@ from textwrap import dedent
 
 import pytest
 
-import paxos_ray
-from tests.released.installed import unpacked
+from tests.released.installed import ROOT, unpacked
 
 pytestmark = pytest.mark.slow
 
@@ -151,7 +150,7 @@ class Programs:
         self.folder, self.next = folder, next_python
 
     def environment(self, release=None):
-        package = unpacked(release) if release else Path(paxos_ray.__file__).parents[1]
+        package = unpacked(release) if release else ROOT
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         return {**os.environ, "PYTHONPATH": str(package), "PATH": path}
 
