@@ -32,6 +32,7 @@ PARTS = {
         "coordinator/relaying/test_dead_clients.py::test_a_killed_actor_loses_its_lock",
         "durable/checking/test_run_check.py",
         "durable/code/test_migrations.py",
+        "durable/reruns",
         "durable/test_call_budgets.py",
         "durable/workflows/attempts/test_undo_steps.py",
         "embedding/test_kills.py",

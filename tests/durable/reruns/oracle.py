@@ -1,0 +1,88 @@
+"""Runs a program with a fault at each of its points, and compares it with an undisturbed run.
+
+The compared state is that of every object and actor that the program used, including the results
+that its methods and workflows received. Handlers only see the transient error if there is a retry,
+so these rules say what they may change:
+
+* A gauge must end at zero, as in the undisturbed run.
+* A compensation must net to the undisturbed state, unless `ALLOWED_ERRORS` applies.
+* A count of errors must be at least 1 if its handler ran, and at most the number of times it ran.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
+
+from tests.durable.reruns.interpreter import GROUPS
+from tests.durable.reruns.programs import Statement, outline
+from tests.durable.reruns.stages import Outcome, Stage
+from tests.durable.reruns.trials import CRASH, RETRY, Fault, Trial
+
+ALLOWED_ERRORS: dict[str, Callable[[Trial], bool]] = {
+    # A step refunded in `except`, so its next attempt cannot skip the charge and succeed.
+    "IdempotencyConflict": lambda trial: (True,) in trial.notes("refund"),
+}
+"""The errors that may end a program, each with the pattern for which the manual lists it."""
+
+
+class Point(NamedTuple):
+    name: str
+    group: str
+    can_raise: bool
+
+
+def check(stage: Stage, program: Statement) -> int:
+    """Raise `AssertionError` if a fault changes the outcome. Return the number of trials."""
+    (expected,) = stage.play(program, [()])
+    count = 0
+    for outcome in _outcomes(stage, program, expected):
+        count += 1
+        if differences := list(_differences(expected, outcome)):
+            faults = ", then ".join(map(str, outcome.trial.faults)) or "no fault"
+            lines = [f"with {faults}:", *differences, outline(program), repr(program)]
+            raise AssertionError("\n".join(lines))
+    return count
+
+
+def _outcomes(stage: Stage, program: Statement, expected: Outcome) -> Iterator[Outcome]:
+    yield expected
+    points = _points(expected)
+    retries = [(Fault(RETRY, point.name),) for point in points if point.can_raise]
+    retried = stage.play(program, retries + [plan * 3 for plan in retries[-1:]])
+    yield from retried
+
+    crashes = {(Fault(CRASH, point.name),): point.group for point in points}
+    # A crash can also come after a handler's write, before the host has recorded the error.
+    for outcome in retried[: len(retries)]:
+        for point in _handlers_reached(outcome):
+            crashes[*outcome.trial.faults, Fault(CRASH, point.name)] = point.group
+    for group in GROUPS:
+        if plans := [plan for plan, victim in crashes.items() if victim == group]:
+            yield from stage.play(program, plans, victim=group)
+
+
+def _points(outcome: Outcome) -> list[Point]:
+    return sorted({Point(*note) for note in outcome.trial.notes("point")})
+
+
+def _handlers_reached(outcome: Outcome) -> Iterable[Point]:
+    return [each for each in _points(outcome) if each.name.endswith(("refunded", "counted"))]
+
+
+def _differences(expected: Outcome, outcome: Outcome) -> Iterator[str]:
+    trial = outcome.trial
+    for fault in trial.pending_faults():
+        yield f"{fault} never struck"
+    for failure in outcome.failures:
+        if failure.type not in ALLOWED_ERRORS or not ALLOWED_ERRORS[failure.type](trial):
+            yield f"it ended with {failure.text}"
+    if outcome.failures:
+        return
+    for target, scope in sorted(expected.state.keys() | outcome.state.keys()):
+        value = outcome.state.get((target, scope), "unused")
+        allowed = [expected.state.get((target, scope), "unused")]
+        if target == "errors" and (seen := trial.notes("error").count((scope,))):
+            allowed = list(range(1, seen + 1))
+        elif target == "bookings":  # an undo can overtake a booking without any fault
+            allowed = [{}]
+        if value not in allowed:
+            yield f"{target} {scope} is {value!r} instead of {' or '.join(map(repr, allowed))}"
