@@ -5,18 +5,23 @@ import sys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from traceback import walk_tb
-from types import AsyncGeneratorType, GeneratorType
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final
 
 from paxos_ray.durable.code.ray_handles import OWN_HANDLE_ADVICE, is_ray_handle
 from paxos_ray.durable.data.protocol import encode_failure
 from paxos_ray.durable.data.values import MESSAGE_BYTES
+from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.errors import InvalidArguments, OperationFailed, format_error
 from paxos_ray.machines.pickling.annotations import cached_signature
 from paxos_ray.machines.replies import Reply
 
+_LAZY: Final = (
+    *(GeneratorType, AsyncGeneratorType, CoroutineType),
+    *(AbstractContextManager, AbstractAsyncContextManager),
+)
 _EXIT_ADVICE: Final = (
     "A durable actor cannot exit, because it shares its host with others. To delete it, call "
     "paxos_ray.context().delete() and return"
@@ -96,21 +101,33 @@ def explain_exit(error: BaseException, advice: str) -> BaseException:
 
 
 def refuse_generator(method: str, function: Callable[..., Any], result: Any) -> None:
-    """Raise `OperationFailed` if a method returned a generator instead of running its body.
+    """Raise `OperationFailed` if a method's result contains its work, which nothing would run.
 
     For a decorated method, only the result reveals this, because the decorator might run the
     generator to completion.
     """
-    if isinstance(result, GeneratorType | AsyncGeneratorType):
-        if result.__name__ == method or is_generator(function) or _wraps_generator(function):
-            raise OperationFailed(f"{method} {GENERATOR_ADVICE}")
-    elif isinstance(result, AbstractContextManager | AbstractAsyncContextManager):
-        if _wraps_generator(function):
-            raise OperationFailed(f"{method} {GENERATOR_ADVICE}")
+    if not isinstance(result, _LAZY):
+        return
+    if is_generator(inspect.unwrap(function)):
+        raise OperationFailed(f"{method} {GENERATOR_ADVICE}")
+    # A context manager from `contextlib` keeps its generator in an attribute.
+    for work in (result, *attributes_of(result).values()):
+        if type(work) is CoroutineType and inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
+            work.close()  # avoids Python's "never awaited" warning
+            raise OperationFailed(
+                f"{method} returned the coroutine {work.__qualname__} without awaiting it, so its "
+                "body would never run: add `await`"
+            )
+        if _is_unstarted_generator(work):
+            raise OperationFailed(
+                f"{method} returned {work.__qualname__}, which {GENERATOR_ADVICE}"
+            )
 
 
-def _wraps_generator(function: Callable[..., Any]) -> bool:
-    return is_generator(inspect.unwrap(function))
+def _is_unstarted_generator(value: Any) -> bool:
+    if type(value) is AsyncGeneratorType:
+        return inspect.getasyncgenstate(value) == inspect.AGEN_CREATED
+    return type(value) is GeneratorType and inspect.getgeneratorstate(value) == inspect.GEN_CREATED
 
 
 def encode_raised(reply: Reply) -> bytes:

@@ -135,6 +135,30 @@ class Yielding:
         self.runs += 1
         return self.plain()
 
+    def returning_asynchronous(self) -> Any:
+        return self.asynchronous()
+
+    def returning_expression(self) -> Any:
+        return (self.consumed() for _ in range(1))
+
+    def returning_manager(self) -> Any:
+        return self.managing()
+
+    async def returning_coroutine(self) -> Any:
+        return self.awaited()
+
+    async def awaited(self) -> None:
+        self.runs += 1
+
+    def forwarding(self) -> Any:
+        return self.awaited()
+
+    def exhausting(self) -> Any:
+        self.runs += 1
+        generator = self.plain()
+        list(generator)
+        return generator
+
     def later(self, method: str) -> int:
         context().after(1, method)
         return self.runs
@@ -162,11 +186,25 @@ def test_a_generator_behind_a_decorator_is_not_handled(island: LocalIsland, meth
     assert ["is a generator" in message.error for message in actors.dead()] == [True, True]
 
 
+@pytest.mark.parametrize("kind", ["", "_asynchronous", "_expression", "_manager", "_coroutine"])
+@pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+def test_work_that_a_method_returns_unstarted_is_not_handled(
+    island: LocalIsland, kind: str
+) -> None:
+    actors = island.actors("yielding", Yielding, attempts=1)
+    getattr(actors[1], f"returning{kind}").send()
+    actors[1].later(f"returning{kind}")
+    island.advance(1)
+    assert ["would never run" in message.error for message in actors.dead()] == [True, True]
+    assert actors[1].later("consumed") == 0
+
+
 def test_a_method_that_has_run_counts_as_handled(island: LocalIsland) -> None:
     actors = island.actors("yielding", Yielding, attempts=1)
     actors[1].consumed.send()
-    actors[1].returning.send()
-    assert actors[1].later("consumed") == 2
+    actors[1].exhausting.send()
+    actors[1].forwarding.send()
+    assert actors[1].later("consumed") == 3
     assert actors.dead() == []
 
 
