@@ -31,6 +31,8 @@ _ARCHIVE_ADVICE = (
 class EmbeddedIsland(SingleNodeIsland):
     """An `Island` in this process. `storage` is its folder, as passed to `embed`."""
 
+    _is_only_program = True
+
     def __init__(self, running: RunningIsland, storage: PathName) -> None:
         super().__init__(running.name, running.client, storage)
         self._running = running

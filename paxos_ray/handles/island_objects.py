@@ -38,6 +38,7 @@ class IslandObjects:
 
     name: str
     _client: Client
+    _is_only_program = False  # see `UpgradeRules`
 
     def counter(self, name: str) -> Counter:
         """Return a handle to a replicated counter.
@@ -187,8 +188,8 @@ class IslandObjects:
         classes. If the object already has this class, even from another Python version, its state
         stays as it is and `migrate` does not run.
 
-        By default, a warning is logged if the object reverts to an earlier class, or if it has
-        already had a migration with the same name.
+        If newer code has already replaced this class, the object keeps that code and a warning is
+        logged. An outdated program therefore cannot undo a release.
 
         Args:
             name: The object's name.
@@ -197,16 +198,17 @@ class IslandObjects:
                 and either modifies it or returns a replacement. Like a replicated method, it must
                 be deterministic. If it raises an exception, this call re-raises it and the object
                 keeps its old class and state.
-            once: Apply the rules for durable actors instead of the default ones: the object reverts
-                to an earlier class only with `downgrade`, and a migration with a known name does
-                not run again. Defaults to False.
-            downgrade: Allow reverting to an earlier class, without a warning. Defaults to False.
+            once: Whether to skip a migration if an earlier one had the same name, as durable actors
+                do. By default, it runs again for each new class, with a warning.
+            downgrade: Whether to revert to a class that the object had before. Defaults to False.
+                In the program that embeds an island, it is implied unless `once` is set.
 
         Raises:
             InvalidClass: The class cannot be replicated, or a value or pending timer is
                 incompatible with the new code. The message identifies the value or timer.
             MigrationChanged: `once` is set, and an earlier migration had the same name but
-                different code.
+                different code. Or the object reverts to `cls` with a known migration, which a later
+                one may have undone.
             AlreadyDeployed: Another program concurrently upgraded the object to different code.
             UnknownObject: No object has this name.
             WrongKind: The name belongs to another kind of object.
@@ -224,6 +226,8 @@ class IslandObjects:
 
         #### Migrations
 
+        - Reverting to an earlier class undoes no migration. If the object then returns to the newer
+          class, its migration does not run again.
         - With `once`, a migration passed along with the object's current class is recorded as done.
           Releases before 0.8.0 did not record upgrades, so for their objects, first call `upgrade`
           with the current class and its migration.
@@ -256,7 +260,7 @@ class IslandObjects:
           in modules that the object already knows.
         """
         handles.warn_if_not_deterministic(cls, migrate)
-        rules = UpgradeRules(flag("once", once), flag("downgrade", downgrade))
+        rules = UpgradeRules(flag("once", once), flag("downgrade", downgrade), self._is_only_program)
         return handles.upgrade(self._client, name, cls, migrate, rules)
 
     def get[T](self, name: str, cls: type[T] | None = None) -> handles.Handle[T]:

@@ -20,26 +20,38 @@ class UpgradeRules(NamedTuple):
 
     once: bool = False
     downgrade: bool = False
+    is_only_program: bool = False
+    """Whether the caller embeds the island, so that an earlier class means a reverted edit."""
 
-    def keeps_newer_code(
-        self, name: str, cls: type, history: UpgradeHistory, comparison: Comparison
-    ) -> bool:
-        """Return whether the object should keep a newer class that replaced `cls`.
-
-        Logs a warning if `cls` was replaced, unless `downgrade` is set.
-        """
-        is_former = comparison == "former" or set(history.former) & set(fingerprints_of(cls))
-        if self.downgrade or not is_former:
+    def keeps_newer_code(self, name: str, cls: type) -> bool:
+        """Return whether the object should keep the class that replaced `cls`, and log it if so."""
+        if self.downgrade or (self.is_only_program and not self.once):
             return False
-        if self.once:
-            outcome = "and keeps it. To revert to this code, pass downgrade=True"
-        else:
-            outcome = (
-                "and is reverting to this code. Pass once=True to keep the newer code, or "
-                "downgrade=True if this is intended"
+        log.warning(
+            "%r has newer code than this program's %s, and keeps it. To revert to this code, pass "
+            "downgrade=True",
+            *(name, cls.__qualname__),
+        )
+        return True
+
+    def for_former_class(
+        self, name: str, new: MigrationRecord, history: UpgradeHistory
+    ) -> UpgradeRules:
+        """Return the rules for a migration that comes with a class that the object had before.
+
+        Reverting a class does not undo its migration, so that must not run again. Raises
+        `MigrationChanged` if a later migration may have undone it.
+        """
+        known = history.migration(new.name)
+        if self.once or known is None:
+            return self
+        if known != history.migrations[-1] or known.differs_from(new):
+            raise MigrationChanged(
+                f"{name!r} already had this class and a migration called {new.name}, and its state "
+                "may still be in the migrated form. Nothing was upgraded. To run this migration, "
+                "give it another name; otherwise, omit it"
             )
-        log.warning("%r has newer code than this program's %s, %s", name, cls.__qualname__, outcome)
-        return self.once
+        return self._replace(once=True)
 
     def check_certain(
         self, name: str, cls: type, new: MigrationRecord, history: UpgradeHistory
@@ -65,7 +77,7 @@ class UpgradeRules(NamedTuple):
                     "running. To run it, change the class and give the migration another name",
                     *(name, new.name),
                 )
-        elif self.once and known.python == new.python and known.digest != new.digest:
+        elif self.once and known.differs_from(new):
             raise MigrationChanged(
                 f"{name!r} already had a migration called {new.name}, with different code. "
                 "Nothing was upgraded. If this is a new migration, give it another name; "
@@ -77,6 +89,11 @@ class UpgradeRules(NamedTuple):
                 "Pass once=True to run each name only once, and give each migration its own name",
                 *(name, new.name),
             )
+
+
+def is_former(cls: type, history: UpgradeHistory, comparison: Comparison) -> bool:
+    """Return whether an object had `cls` before its current class."""
+    return comparison == "former" or not set(history.former).isdisjoint(fingerprints_of(cls))
 
 
 def record_of(migrate: Callable[[Any], Any]) -> MigrationRecord:

@@ -166,7 +166,7 @@ def test_an_object_gets_new_code_while_it_is_used(island: Island, name: str) -> 
         island.upgrade(name, Inventory, 3)  # type: ignore[arg-type]
     with pytest.raises(paxos_ray.UnknownObject):
         island.upgrade(f"{name} 2", Inventory)
-    island.upgrade(name, Inventory)
+    island.upgrade(name, Inventory, downgrade=True)
     with pytest.raises(paxos_ray.UnknownMethod, match="Inventory has no public method 'audit'"):
         ledger.audit()
     agree(island)

@@ -30,16 +30,50 @@ def island():
         yield made
 
 
-def test_a_downgrade_and_a_repeated_migration_are_warned_of(island, caplog):
-    for _ in range(2):
-        assert island.upgrade("account", release(2), to_cents).read() == (2, 500)
+def to_euros(account):
+    account.balance //= 100
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_an_outdated_program_keeps_the_newer_class(island, caplog, once):
+    island.upgrade("account", release(2), to_cents, once=once)
     assert not caplog.text
+    assert island.upgrade("account", release(1), once=once).read() == (2, 500)
+    assert "pass downgrade=True" in caplog.text
+    with pytest.raises(paxos_ray.AlreadyDeployed):
+        island.deploy("account", release(1))
+    assert island.upgrade("account", release(2), to_cents, once=once).read() == (2, 500)
+
+
+def test_a_migration_is_not_repeated_after_a_downgrade(island):
+    island.upgrade("account", release(2), to_cents)
+    assert island.upgrade("account", release(1), downgrade=True).read() == (1, 500)
+    assert island.upgrade("account", release(2), to_cents, downgrade=True).read() == (2, 500)
+
+
+def test_a_migration_that_another_may_have_undone_needs_a_new_name(island):
+    island.upgrade("account", release(2), to_cents)
+    assert island.upgrade("account", release(1), to_euros, downgrade=True).read() == (1, 5)
+    with pytest.raises(paxos_ray.MigrationChanged, match="another name"):
+        island.upgrade("account", release(2), to_cents, downgrade=True)
+    upgraded = island.upgrade("account", release(2), lambda it: to_cents(it), downgrade=True)
+    assert upgraded.read() == (2, 500)
+
+
+def test_a_new_class_runs_a_known_migration_with_a_warning(island, caplog):
+    island.upgrade("account", release(2), to_cents)
+    assert island.upgrade("account", release(3), to_cents).read() == (3, 50_000)
+    assert "to_cents, and this one will also run" in caplog.text
+
+
+def test_an_embedded_island_follows_a_reverted_edit_and_migrates_once(tmp_path, request):
+    island = paxos_ray.embed("bank", storage=tmp_path)
+    request.addfinalizer(island.shutdown)
+    island.deploy("account", release(1))
+    island.upgrade("account", release(2), to_cents)
+    assert island.upgrade("account", release(1), once=True).read() == (2, 500)
     assert island.upgrade("account", release(1)).read() == (1, 500)
-    assert "is reverting to this code" in caplog.text
-    caplog.clear()
-    assert island.upgrade("account", release(2), to_cents, downgrade=True).read() == (2, 50_000)
-    (warning,) = caplog.messages
-    assert "to_cents, and this one will also run" in warning
+    assert island.upgrade("account", release(2), to_cents).read() == (2, 500)
 
 
 def test_once_keeps_newer_code_and_repeats_nothing(island, caplog):

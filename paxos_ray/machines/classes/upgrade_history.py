@@ -12,6 +12,10 @@ class MigrationRecord(NamedTuple):
     python: str
     digest: str
 
+    def differs_from(self, other: MigrationRecord) -> bool:
+        """Return whether the code differs. Digests from two Python versions cannot tell."""
+        return self.python == other.python and self.digest != other.digest
+
 
 class UpgradeHistory(NamedTuple):
     """The fingerprints of an object's former classes, and the latest migration with each name.
