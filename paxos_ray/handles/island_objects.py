@@ -260,7 +260,9 @@ class IslandObjects:
           in modules that the object already knows.
         """
         handles.warn_if_not_deterministic(cls, migrate)
-        rules = UpgradeRules(flag("once", once), flag("downgrade", downgrade), self._is_only_program)
+        rules = UpgradeRules(
+            flag("once", once), flag("downgrade", downgrade), self._is_only_program
+        )
         return handles.upgrade(self._client, name, cls, migrate, rules)
 
     def get[T](self, name: str, cls: type[T] | None = None) -> handles.Handle[T]:

@@ -199,7 +199,7 @@ class Trial:
             from_step = self._random.choice([None, *(step.id for step in run.steps())])
             self.log.append(f"  {run.id} from {from_step}")
             self._retried.add(run.id)
-            run.retry(from_step=from_step)
+            run.retry(from_step=from_step, new_keys=False)
 
     def _wait(self) -> None:
         self._island.advance(1000 * self._random.choice((20, 30, 100)))

@@ -215,8 +215,8 @@ class Trial:
         self.ledger.taken_at_end = None
         try:
             self._run.retry(from_step=from_step, new_keys=new_keys)
-        except paxos_ray.WrongRunState as error:
-            if "its failed children" not in str(error):
+        except (paxos_ray.WrongRunState, paxos_ray.InvalidArgument) as error:
+            if "was not retried, because" not in str(error):
                 raise
             self.log.append("refused, so new_keys=False")
             self._run.retry(from_step=from_step, new_keys=False)

@@ -389,8 +389,7 @@ def retry(
         typer.Option(
             "--new-keys/--same-keys",
             help="With --from-step: whether to repeat the calls made by failed steps, because "
-            "the method has undone them. By default, they are not repeated, and a warning lists "
-            "them.",
+            "the method has undone them. Required if there are such calls.",
         ),
     ] = None,
     keep_version: Annotated[

@@ -189,7 +189,7 @@ def _from_step_inputs(steps: Sequence[RunStep]) -> list[Input]:
         "select",
         "Repeat them only if the workflow undid them.",
         options=[
-            ("", "Keep them, and list them in a warning"),
+            ("", "Ask me if there are any"),
             ("--same-keys", "Keep them"),
             ("--new-keys", "Repeat them"),
         ],

@@ -32,6 +32,7 @@ class Version:
     NO_RENAMES: Final = 4  # the method has never received a value with a renamed field
 
     PORTABLE_DIGESTS: Final = 5  # the digests of steps and their calls ignore the Python version
+    CHOSEN_KEYS: Final = 5  # a retry from a step needs `new_keys` if it would skip calls
 
 
 VERSION: Final = 5

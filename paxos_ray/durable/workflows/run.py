@@ -497,7 +497,7 @@ class Run[R](Identified):
             from_step: The name or ID of a step to rewind a failed run to. By default, the run
                 resumes where it stopped.
             new_keys: With `from_step`, whether to repeat the calls that failed or cancelled steps
-                already made. By default, they are not repeated and a warning lists them.
+                already made. Required if there are such calls.
             keep_version: Whether a pinned run, and any pinned children that it retries, keep their
                 code. Defaults to True in a method or step, and to False elsewhere.
 
@@ -510,8 +510,8 @@ class Run[R](Identified):
         Raises:
             WrongRunState: The run is neither failed nor paused, `from_step` was passed for a run
                 that has not failed, or new keys would not repeat a failed child's work.
-            InvalidArgument: `from_step` does not match exactly one step, or `new_keys=True` was
-                passed without `from_step`.
+            InvalidArgument: `from_step` does not match exactly one step, `new_keys` is required
+                but missing, or `new_keys=True` was passed without `from_step`.
 
         #### Code versions
 
@@ -568,11 +568,13 @@ class Run[R](Identified):
           idempotency keys, and has no checkpoint. Each `start` that the method repeats creates a
           new run unless it has a `run_id`.
         - False: The calls count as already made, and a repeated `start` returns the same run.
-        - None: Same as False, but a warning lists the calls on this island that are not repeated.
+        - None: Raises `InvalidArgument` if calls on this island would be skipped, and lists them.
+          A run that was started before feature level 23 is retried as with False, with a warning.
 
         New keys do not replace a child that was started before the step or with a `run_id`. If such
-        a child failed after doing some work, True raises `WrongRunState`, and None lists that work
-        in a warning. Retry the child first, or forcibly delete it if the run will not wait for it.
+        a child failed after doing some work, True raises `WrongRunState`, and None raises
+        `InvalidArgument`. Retry the child first, or forcibly delete it if the run will not wait for
+        it.
 
         A retry that rewinds past a completed step with `undo=True` always warns about the steps and
         run starts that it keeps.

@@ -153,6 +153,18 @@ def test_one_rejected_run_is_listed_and_does_not_stop_the_others(refunds, comman
     reaches(other, "completed")
 
 
+def test_runs_that_hold_keys_are_listed_until_the_keys_are_chosen(refunds, command):
+    outside.faults.add("declined")
+    run = reaches(refunds["bob"].reserve.options(tenant="acme").start(), "failed")
+    outside.faults.clear()
+    retry = "retry", "--tenant", "acme", "--from-step", "reserve", "-y"
+    result = command(*retry)
+    assert (result.code, result.out.split("\t")[:2]) == (4, ["bob", run.id])
+    assert "--new-keys" in result.out
+    assert command(*retry, "--new-keys").code == 0
+    reaches(run, "completed")
+
+
 def test_delete_spares_runs_that_have_changed_or_come_since(refunds, command, answer_after):
     def meanwhile() -> None:
         runs["gone"].delete()

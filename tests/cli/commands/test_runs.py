@@ -168,17 +168,18 @@ def test_a_failed_run_is_retried(shop: Any, command: Any) -> None:
     assert (command(*start).out, alarms(shop)) == ("Line(article='refund', count='3')\n", [])
 
 
-@pytest.mark.parametrize(("choice", "calls"), [("--new-keys", 2), ("--same-keys", 1), ("", 1)])
+@pytest.mark.parametrize(("choice", "calls"), [("--new-keys", 2), ("--same-keys", 1)])
 def test_a_retry_from_a_step_can_have_new_keys(
-    shop: Any, command: Any, caplog: Any, choice: str, calls: int
+    shop: Any, command: Any, choice: str, calls: int
 ) -> None:
     outside.faults.add("declined")
     assert command("start", "ann", "reserve", "--id", "r", "--wait").code == 4
     outside.faults.clear()
-    assert command("retry", "ann", "r", "--from-step", "reserve", *choice.split()).code == 0
+    refused = command("retry", "ann", "r", "--from-step", "reserve")
+    assert refused.code and "1 call of 'reserved'" in refused.err and choice in refused.err
+    assert command("retry", "ann", "r", "--from-step", "reserve", choice).code == 0
     assert command("follow", "ann", "r").code == 0
     assert shop.counter("reserved").value() == calls
-    assert ("1 call of 'reserved'" in caplog.text) == (not choice)
 
 
 @pytest.mark.parametrize("key", ["order 17", "-a", -7, UUID(int=7)])

@@ -262,7 +262,17 @@ def test_invalid_actions_change_nothing(embedded, act):
     assert (run.status().state, recorded(embedded)) == ("waiting", [])
 
 
-def test_a_retry_returns_the_warnings_of_its_command(embedded, act):
+def test_a_retry_past_held_keys_asks_for_a_choice(embedded, act):
+    start(embedded, "express", "failed")
+    with pytest.raises(ValueError, match="1 call of 'reserved'"):
+        act("retry", from_step="reserve_and_charge")
+    assert recorded(embedded) == []
+    act("retry", from_step="reserve_and_charge", keys="--new-keys")
+    soon.until(lambda: embedded.counter("reserved").value() == 2)
+
+
+def test_a_retry_returns_the_warnings_of_its_command(embedded, act, monkeypatch):
+    monkeypatch.setattr("paxos_ray.durable.workflows.journal.VERSION", 4)
     start(embedded, "express", "failed")
     (warning,) = act("retry", from_step="reserve_and_charge")["warnings"]
     assert "will not be made again" in warning

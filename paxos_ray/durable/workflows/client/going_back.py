@@ -2,8 +2,8 @@
 
 This kind of retry reruns that step and all later ones. Their calls keep their idempotency keys, so
 the island returns the original responses unless the user asks for new keys. If the method has since
-undone those calls, the run silently continues without their effects. This module determines in
-advance which work would be kept, so that the user can be warned.
+undone those calls, the run would continue without their effects. Only the user knows whether it has,
+so a retry that would keep such work is rejected until the user chooses.
 """
 
 import logging
@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.waiters import Waiter
 from paxos_ray.durable.workflows.client.kept_calls import KeptWork, find_kept
+from paxos_ray.durable.workflows.journal import Version
 from paxos_ray.durable.workflows.reports import (
     RunHistory,
 )
@@ -51,26 +52,30 @@ class RewindPlan(NamedTuple):
         option = "new_keys_from" if self.new_keys else "from_step"
         return pickle.dumps(((), {option: self.step}), 5)
 
+    @property
+    def open_choice(self) -> str:
+        """A description of the work that the user has yet to keep or repeat, or "" if none."""
+        kept = self.kept
+        texts = []
+        if self.new_keys is None and kept.calls:
+            texts.append(
+                "these calls were already made and will not be made again with the same keys: "
+                f"{escaped(kept.calls)}. If the method undid them, pass new_keys=True (--new-keys) "
+                "to repeat them"
+            )
+        if self.new_keys is None and kept.children:
+            texts.append(
+                f"the work of its failed children counts as done: {escaped(kept.children)}. "
+                f"{_CHILD_ADVICE}"
+            )
+        advice = ". If that work still stands, pass new_keys=False (--same-keys)"
+        return ". Also, ".join(texts) + advice if texts else ""
+
     def warn(self) -> None:
         """Log the work that counts as done, once the store has accepted the retry."""
         kept = self.kept
-        if self.new_keys is None and kept.calls:
-            log.warning(
-                "%r is being retried, but these calls were already made and will not be made "
-                "again: %s. If the method undid them, the run continues without their effects. "
-                "Pass new_keys=True (--new-keys) to repeat such calls on a retry, or "
-                "new_keys=False (--same-keys) to keep them without this warning",
-                self.handle,
-                escaped(kept.calls),
-            )
-        if self.new_keys is None and kept.children:
-            log.warning(
-                "%r is being retried, but the work of its failed children counts as done: %s. If "
-                "the method undid that work, the run continues without it. %s",
-                self.handle,
-                escaped(kept.children),
-                _CHILD_ADVICE,
-            )
+        if self.open_choice:  # an earlier release started the run
+            log.warning("%r is being retried, but %s", self.handle, self.open_choice)
         if kept.undos and kept.before_undos:
             log.warning(
                 "%r goes back past the undo %s, but keeps %s. If any of that work was undone, "
@@ -92,7 +97,7 @@ async def plan_rewind(
     """Plan a retry from the step with the given name or ID.
 
     Raises:
-        InvalidArgument: The run does not have exactly one such step.
+        InvalidArgument: The run does not have exactly one such step, or `new_keys` is needed.
         WrongRunState: New keys would not repeat all of the work.
     """
     ids = [step.id for step in history.steps if name in (step.name, step.id)]
@@ -107,4 +112,7 @@ async def plan_rewind(
             f"{handle!r} was not retried, because new keys would not repeat the work of "
             f"its failed children: {escaped(kept.children)}. {_CHILD_ADVICE}"
         )
-    return RewindPlan(handle, ids[0], new_keys, kept)
+    plan = RewindPlan(handle, ids[0], new_keys, kept)
+    if plan.open_choice and kept.version >= Version.CHOSEN_KEYS:
+        raise InvalidArgument(f"{handle!r} was not retried, because {plan.open_choice}")
+    return plan

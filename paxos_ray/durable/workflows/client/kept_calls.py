@@ -27,19 +27,21 @@ _ACTOR_IN_KEY: Final = re.compile(r"(\d+):(?=[siu])")  # see `ActorMethod._with_
 
 
 class KeptWork(NamedTuple):
-    """The work that a retry keeps. Each field is a comma-separated list and may be empty.
+    """The work that a retry keeps. Each string is a comma-separated list and may be empty.
 
     Attributes:
         calls: Calls that are repeated only with new keys.
         children: Work by failed children, which is not repeated even with new keys.
         undos: Undo steps that the retry rewinds past.
         before_undos: Work done before those undo steps, which the retry keeps.
+        version: The version of the run's journal.
     """
 
     calls: str = ""
     children: str = ""
     undos: str = ""
     before_undos: str = ""
+    version: int = Version.FIRST
 
 
 class _FailedRun(NamedTuple):
@@ -81,7 +83,7 @@ async def find_kept(waiter: Waiter, name: RunName, from_step: str) -> KeptWork:
     passed = _completed(run.retried("")).keys() - kept.keys() - {from_step}
     undos = [name_in(key) for key in all_undos if key in passed]
     before = _steps(key for key in reversed(kept) if key not in all_undos) + _starts(history.sent)
-    return KeptWork(_join(calls), _join(children), _join(undos), _join(before))
+    return KeptWork(_join(calls), _join(children), _join(undos), _join(before), run.version)
 
 
 async def _read_failed(waiter: Waiter, name: RunName) -> _FailedRun | None:

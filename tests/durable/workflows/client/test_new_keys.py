@@ -35,6 +35,13 @@ def fail(start, body, fault="reserve"):
     return run
 
 
+def assert_needs_choice(run, from_step, listed):
+    with pytest.raises(paxos_ray.InvalidArgument, match="new_keys=True") as caught:
+        run.retry(from_step=from_step)
+    assert listed in str(caught.value)
+    assert run.status().state == "failed"
+
+
 @pytest.mark.parametrize("options", ["", "attempts=2, pause_s=0", "detached=True"])
 def test_new_keys_make_the_undone_call_again(island, start, caplog, options):
     run = fail(start, ORDER.format(options=options))
@@ -68,24 +75,24 @@ def test_new_keys_stay_the_same_through_a_crash_and_a_plain_retry(island, start)
 
 
 @pytest.mark.parametrize("options", ["", "attempts=2, pause_s=0", "detached=True"])
-@pytest.mark.parametrize("new_keys", [None, False])
-def test_without_a_choice_a_warning_lists_the_calls(island, start, caplog, options, new_keys):
+def test_a_retry_past_held_keys_needs_a_choice(island, start, caplog, options):
     run = fail(start, ORDER.format(options=options))
-    run.retry(from_step="reserve", new_keys=new_keys)
+    assert_needs_choice(run, "reserve", "1 call of 'reserved' by the step reserve")
+    run.retry(from_step="reserve", new_keys=False)
     run.result(SOON_S)
     assert island.counter("reserved").value() == 0
-    assert ("1 call of 'reserved' by the step reserve" in caplog.text) == (new_keys is None)
+    assert "not be made again" not in caplog.text
 
 
 @pytest.mark.parametrize("call", ["stock(1)", "stock.send(1)", "pay()", "pay.start()"])
-@pytest.mark.parametrize("new_keys", [None, True])
-def test_calls_of_actors_are_listed_or_made_again(island, shops, start, caplog, call, new_keys):
+@pytest.mark.parametrize("new_keys", [False, True])
+def test_calls_of_actors_are_listed_or_made_again(island, shops, start, call, new_keys):
     run = fail(start, f"def reserve(): {SHOP}.{call}; note('reserve')\nawait step(reserve)")
+    assert_needs_choice(run, "reserve", "1 call of shops['s'] by the step reserve")
     run.retry(from_step="reserve", new_keys=new_keys)
     run.result(SOON_S)
     island.advance(0)
     assert shops["s"].count() == (2 if new_keys else 1)
-    assert ("1 call of shops['s'] by the step reserve" in caplog.text) == (new_keys is None)
 
 
 def test_a_call_that_was_not_applied_is_not_listed(shops, start, caplog):
@@ -94,8 +101,8 @@ def test_a_call_that_was_not_applied_is_not_listed(shops, start, caplog):
     assert "not be made again" not in caplog.text
 
 
-@pytest.mark.parametrize("new_keys", [None, True])
-def test_a_step_that_was_cancelled_alongside_it_counts_too(island, start, caplog, new_keys):
+@pytest.mark.parametrize("new_keys", [False, True])
+def test_a_step_that_was_cancelled_alongside_it_counts_too(island, start, new_keys):
     body = """
         reserved = context().island.counter("reserved")
         async def book():
@@ -115,13 +122,13 @@ def test_a_step_that_was_cancelled_alongside_it_counts_too(island, start, caplog
             raise
     """
     run = fail(start, body, "pay")
+    assert_needs_choice(run, "pay", "by the step book")
     run.retry(from_step="pay", new_keys=new_keys)
     run.result(SOON_S)
     assert island.counter("reserved").value() == (1 if new_keys else 0)
-    assert ("by the step book" in caplog.text) == (new_keys is None)
 
 
-def test_only_the_runs_that_the_method_starts_again_are_new(island, shops, start, caplog):
+def test_only_the_runs_that_the_method_starts_again_are_new(island, shops, start):
     body = f"""
         {SHOP}.pay.start()
         await step(note, "first")
@@ -133,17 +140,18 @@ def test_only_the_runs_that_the_method_starts_again_are_new(island, shops, start
     run = fail(start, body, "last")
     outside.faults.add("last")
     first = run.steps()[0].id
-    for from_step, new_keys, count in [("second", True, 4), (first, None, 4), (first, True, 6)]:
+    assert_needs_choice(run, first, "2 starts of runs of 'shops' by the method")
+    for from_step, new_keys, count in [("second", True, 4), (first, False, 4), (first, True, 6)]:
         run.retry(from_step=from_step, new_keys=new_keys)
         island.kill_hosts()
         island.advance(0)
         assert run.status().state == "failed"
         assert shops["s"].count() == count
-    assert caplog.text.count("2 starts of runs of 'shops' by the method") == 1
 
 
-def test_the_first_journals_also_tell_which_calls_are_kept(start, caplog, monkeypatch):
-    monkeypatch.setattr("paxos_ray.durable.workflows.journal.VERSION", 1)
+@pytest.mark.parametrize("version", [1, 4])
+def test_a_run_from_an_earlier_release_only_warns(start, caplog, monkeypatch, version):
+    monkeypatch.setattr("paxos_ray.durable.workflows.journal.VERSION", version)
     run = fail(start, ORDER.format(options=""))
     run.retry(from_step="reserve")
     assert "1 call of 'reserved' by the step reserve" in caplog.text
@@ -207,12 +215,11 @@ def test_new_keys_are_rejected_until_a_kept_child_is_retried(island, start, wait
     assert island.counter("reserved").value() == 1
 
 
-@pytest.mark.parametrize("new_keys", [None, False])
-def test_the_warning_lists_the_steps_of_a_kept_child(start, caplog, new_keys):
+def test_the_steps_of_a_kept_child_need_a_choice(start):
     run = fail(start, FAMILY.format(wait=KEPT_CHILDREN[0][0]))
-    run.retry(from_step="wait", new_keys=new_keys)
+    assert_needs_choice(run, "wait", "the step reserve of the child")
+    run.retry(from_step="wait", new_keys=False)
     run.result(SOON_S)
-    assert ("the step reserve of the child" in caplog.text) == (new_keys is None)
 
 
 @pytest.mark.parametrize(
