@@ -200,9 +200,10 @@ class Actors[T](Messages):
 
         #### In methods and workflows
 
-        `create.send(key, …)` is part of the method's commit, and later messages follow it. If the
-        actor exists, the message becomes a dead letter unless `get_if_exists` is true. A workflow
-        can also use `await step(tallies.create, key, …)`.
+        `create.send(key, …)` is part of the method's commit, and later messages and calls follow
+        it. If the constructor fails, calls raise `UnknownActor` while the message awaits its retry.
+        If the actor exists, the message becomes a dead letter unless `get_if_exists` is true. A
+        workflow can also use `await step(tallies.create, key, …)`.
 
         #### Messages that arrive first
 

@@ -371,6 +371,8 @@ class Feature:
     """Pickled functions include their source text, so other Python versions can run them."""
     PORTABLE_DIGESTS: Final = 23
     """Equal values have the same digest on every Python version, however they were built."""
+    WAITING_CREATIONS: Final = 23
+    """A host's read of a missing actor can report that a message is about to create it."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

@@ -5,11 +5,13 @@ last message that a forced deletion drops. All three reads work the same way: th
 `Wait` and runs no turns until the response ends the wait and advances the actor.
 """
 
-from collections.abc import Collection
+from collections.abc import Sequence
 from functools import partial
 from sys import maxsize
+from typing import Literal
 
 from paxos_ray.durable.data.protocol import DELETE, FORCE_DELETE, Keyed
+from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.runs.runs import Runs
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.store_client import StoreClient
@@ -28,21 +30,26 @@ from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE
 from paxos_ray.machines.actors.schema.rows import checksum_of, fields_of
 from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
 
+type _Stored = LoadedActor | Literal[True] | None  # see `StoreClient.load_state`
+type _Earlier = Sequence[Turn | None]  # the turns that arrived before a read that checks creations
+
 
 class ActorReads:
-    """Performs reads for the actors in a host's `turns`. `queries` names the query methods."""
+    """Performs reads for the actors in a host's `turns`."""
 
     def __init__(
-        self, turns: TurnControl, store: StoreClient, runs: Runs, queries: Collection[str]
+        self, turns: TurnControl, store: StoreClient, runs: Runs, code: HostedCode
     ) -> None:
         # A live query also reads the slot's messages, so it must be confirmed after that.
-        self._plain_queries = frozenset(queries).difference(runs.live.names)
+        self._plain_queries = frozenset(code.queries).difference(runs.live.names)
         self._turns = turns
         self._store = store
         self._runs = runs
+        self._level = code.level
 
     def load_state(self, actor: Actor, is_urgent: bool, first: Turn | None = None) -> None:
         """Read an actor's state, first waiting for cache space unless `is_urgent` is true.
@@ -50,19 +57,25 @@ class ActorReads:
         `first` is the actor's first turn. If it starts a run, the same read looks up the run. If it
         is a query, the same read confirms the query. The turn may be provisional. See
         `Turns.preload`.
+
+        For the calls that have arrived, the read also checks the rule "creations first".
         """
         actor.begin_wait(Wait.STATE)
+        has_calls = actor.calls > 0 or (first is not None and first.is_call)
+        checks = has_calls and self._level() >= Feature.WAITING_CREATIONS
+        earlier = (*actor.queue, first) if checks else ()
         if first is not None and self._runs.starts.can_look_ahead(first):
-            self._store.load_start(actor, first.run_id, partial(self._on_start, first))
+            then = partial(self._on_start, first, earlier)
+            self._store.load_start(actor, first.run_id, checks, then)
         elif first is not None and first.method in self._plain_queries:
             self._store.check_owner(actor.slot)
-            self._store.load_state(actor, partial(self._on_state_for_query, first))
+            self._store.load_state(actor, checks, partial(self._on_state_for_query, first, earlier))
         else:
-            self._store.load_state(actor, partial(self._on_state, actor))
+            self._store.load_state(actor, checks, partial(self._on_state, actor, earlier))
         if is_urgent:
             self._store.hurry(actor.key)
 
-    def _on_state_for_query(self, query: Turn, stored: LoadedActor | None) -> None:
+    def _on_state_for_query(self, query: Turn, earlier: _Earlier, stored: _Stored) -> None:
         """Handle a state read that can also confirm a query: rule "confirmed queries".
 
         The read started after this query arrived, which may not be true of the queries behind it.
@@ -71,24 +84,28 @@ class ActorReads:
         """
         actor = query.actor
         turn = _first_in_queue(query)
-        self._on_state(actor, stored)
+        self._on_state(actor, earlier, stored)
         if turn is not None and turn not in actor.queue:
             turn.is_confirmed = self._store.is_confirmed(actor.slot)
 
-    def _on_start(self, turn: Turn, loaded: LoadedStart) -> None:
+    def _on_start(self, turn: Turn, earlier: _Earlier, loaded: LoadedStart) -> None:
         if turn.stream is not None:
             turn = _first_in_queue(turn) or turn
         # The run lookup is available only while `_on_state` advances the actor. If the turn cannot
         # use it immediately, it may become stale, so the turn reads again later.
         read_ahead = self._runs.starts.read_ahead
         read_ahead[turn] = loaded
-        self._on_state(
-            turn.actor, None if loaded.actor is None else LoadedActor(*fields_of(loaded.actor))
-        )
+        found = loaded.actor
+        stored = found if found is None or found is True else LoadedActor(*fields_of(found))
+        self._on_state(turn.actor, earlier, stored)
         read_ahead.pop(turn, None)
 
-    def _on_state(self, actor: Actor, stored: LoadedActor | None) -> None:
-        stored = stored or LoadedActor()
+    def _on_state(self, actor: Actor, earlier: _Earlier, stored: _Stored) -> None:
+        if stored is None:
+            for turn in filter(None, earlier):
+                (_first_in_queue(turn) or turn).follows_creations = True
+        if stored is None or stored is True:
+            stored = LoadedActor()
         actor.version = stored.version
         actor.has_failed_run = stored.has_failed_run
         actor.timers = unpack_timers(stored.timers)

@@ -40,6 +40,8 @@ them by name.
   are unanswered, the sender first posts a placeholder that names them. See `placeholders`.
 - *Kept calls.* The sender also posts a copy of each of those calls, in case its process exits
   before they run. If a call is lost anyway, the messages behind it become dead letters.
+- *Creations first.* A call finds its actor missing only if a read that started after the call
+  arrived shows no waiting creation. See `current_mail`.
 - *Late eviction.* An actor stays in memory until its turns are committed.
 - *Confirmed queries.* A query is answered after its actor's earlier commits, and after a later
   linearizable read shows that the epoch is still current. If the query loads its actor, that read
@@ -214,8 +216,8 @@ class Host:
         for slot, answers in self._unconfirmed.items():
             store.load_owner(slot, partial(self._on_owner, slot, answers))
         self._unconfirmed = {}
-        if turns.runs.live.arrived:
-            turns.runs.live.flush(self._mail.read_until)
+        if turns.current_mail.arrived:
+            turns.current_mail.flush(self._mail.read_until)
 
         scheduler = turns.scheduler
         unsent_before = store.unsent_bytes
@@ -315,5 +317,5 @@ class Host:
         """Resume the calls and live queries that were waiting for a slot's messages."""
         for stream in list(slot.streams.values()):  # a placeholder can add a stream meanwhile
             self._callers.admit(stream)
-        if self.turns.runs.live.behind:
-            self.turns.runs.live.on_mail(slot)
+        if self.turns.current_mail.behind:
+            self.turns.current_mail.on_mail(slot)

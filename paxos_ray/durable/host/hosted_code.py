@@ -13,6 +13,7 @@ from paxos_ray.durable.host.schedules import Planner
 from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_results import Failure, RunUpdate
 from paxos_ray.durable.workflows.steps import Attempt
+from paxos_ray.machines.level import LEVEL
 
 
 class HostedCode(NamedTuple):
@@ -51,3 +52,5 @@ class HostedCode(NamedTuple):
     """Called with each failed run and each dead message after it is committed."""
     now_ms: Callable[[], int] = lambda: 0
     """Returns the wall-clock time."""
+    level: Callable[[], int] = lambda: LEVEL
+    """Returns a feature level that the island is known to support."""

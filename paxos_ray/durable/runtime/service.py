@@ -359,6 +359,7 @@ class HostService:
             report_end=self._trace_end,
             report_failure=self.failure_log.add,
             now_ms=self._runner.now_ms,
+            level=lambda: self._client.level,
         )
 
     def _trace_end(self, key: str, id: str, update: RunUpdate) -> None:

@@ -71,6 +71,13 @@ def test_each_query_takes_one_read(island, accounts, trips):
     assert trips == [{"replies", "state and failure", "epoch"}, {"epoch"}]
 
 
+def test_each_query_of_a_missing_actor_takes_one_read(accounts, trips):
+    for _ in range(2):
+        with pytest.raises(paxos_ray.UnknownActor):
+            accounts["a"].read.options(create=False)()
+    assert trips == [{"replies", "state and failure", "epoch"}, {"mail", "epoch"}]
+
+
 def test_called_run_starts_after_one_read(accounts, trips):
     accounts["a"].job.remote()
     until(lambda: "commit" in trips)

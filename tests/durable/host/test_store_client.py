@@ -52,7 +52,7 @@ def test_only_a_fresh_event_replaces_the_read_of_a_start(change: dict, is_used: 
     island = SimpleNamespace(read=lambda query, done: reads.append(query))
     store = StoreClient("carts", "host", island, *[lambda *_: None] * 3)
     slot = Slot(0, 2, 0, 0, {}, committed=5)
-    store.load_start(Actor("key", slot), "id", answers.append)
+    store.load_start(Actor("key", slot), "id", False, answers.append)
     event = NewActorEvent(0, 2, 5, "key", "id", "work", is_outdated=False, admits_runs=True)
     store.on_new_actor(slot, event._replace(**change))
     store.flush(0, 0)
@@ -66,7 +66,9 @@ def test_an_owner_check_confirms_only_its_own_read() -> None:
     slot = Slot(0, 2, 0, 0, {})
     store.check_owner(slot)
     for key in ("fits", "does not fit"):
-        store.load_state(Actor(key, slot), lambda _: confirmed.append(store.is_confirmed(slot)))
+        store.load_state(
+            Actor(key, slot), False, lambda _: confirmed.append(store.is_confirmed(slot))
+        )
     for answers in ([("host", 2), None], [None]):
         store.flush(0, 0)
         reads.pop()(answers, None)

@@ -12,25 +12,21 @@ activation that it observed: rule "confirmed queries".
 from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
-from sys import maxsize
 from typing import Final
 
 from paxos_ray.durable.data.protocol import NO_RESULT
+from paxos_ray.durable.host.current_mail import UNKNOWN
 from paxos_ray.durable.host.queries.queries_on_copies import QueriesOnCopies
-from paxos_ray.durable.host.slots import ActiveRun, Actor, Slot, Turn
-from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.turns.suspicious_turns import is_given_up
 from paxos_ray.durable.host.turns.turn_control import TurnControl
 from paxos_ray.durable.host.turns.turn_kinds import CALLS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import NOT_BEGUN, Outcome, RunCopy
 from paxos_ray.durable.host.turns.waits import Wait
-from paxos_ray.machines.actors.schema.answers import MailPage
 from paxos_ray.machines.actors.schema.run_rows import BLOCKED, PAUSED, RunPage
 
 COPY_METHOD: Final = "<copy for a live query>"
 """The name under which a `COPY` turn appears in a host's status."""
-
-_UNKNOWN: Final = maxsize  # a query's `last_message` until the host has read that message
 
 type ReadJournal = Callable[[Actor, str, int, Callable[[RunPage], None]], None]
 
@@ -45,20 +41,14 @@ class LiveQueries:
     def __init__(
         self,
         turns: TurnControl,
-        store: StoreClient,
         copies: QueriesOnCopies,
         names: Collection[str],
         read_journal: ReadJournal,
     ) -> None:
         self.names = names
         self._turns = turns
-        self._store = store
         self._copies = copies
         self._read_journal = read_journal
-        self.arrived: dict[Slot, list[Turn]] = {}
-        """The queries waiting for `flush`."""
-        self.behind: dict[Slot, list[tuple[int, list[Turn]]]] = {}
-        """The queries waiting for `on_mail`, with the number of the message that they need."""
 
     def on_arrival(self, query: Turn) -> bool:
         """Register a new query if it is live and its actor may have a run when it is answered.
@@ -70,45 +60,8 @@ class LiveQueries:
         may_have_run = actor.run or actor.turn or actor.queue or actor.state is None
         if query.method not in self.names or not may_have_run:
             return False
-        query.last_message = _UNKNOWN
-        self.arrived.setdefault(actor.slot, []).append(query)
+        self._turns.current_mail.request(query)
         return actor.run is not None and actor.state is not None
-
-    def flush(self, need_mail: Callable[[Slot, int], None]) -> None:
-        """Read the last message number of each slot that has new queries.
-
-        A signal goes through the store, so a later query from the same sender can reach the host
-        first. `need_mail` requests a read of a slot's messages up to a given number.
-        """
-
-        def on_page(slot: Slot, queries: list[Turn], page: MailPage) -> None:
-            number = page.last_message or 0
-            self.behind.setdefault(slot, []).append((number, queries))
-            need_mail(slot, number)
-            self.on_mail(slot)
-
-        for slot, queries in self.arrived.items():
-            self._store.load_mail(slot, maxsize, partial(on_page, slot, queries))
-        self.arrived = {}
-
-    def on_mail(self, slot: Slot) -> None:
-        """Resume queries after the host has read more of a slot's messages."""
-        actors: dict[Actor, None] = {}
-        for number, queries in self.behind.pop(slot, ()):
-            if number > slot.cursor:
-                self.behind.setdefault(slot, []).append((number, queries))
-                continue
-            for query in queries:
-                query.last_message = number
-                actors[query.actor] = None
-        for actor in actors:
-            if actor.queue:
-                self._turns.advance(actor)
-
-    def forget(self, slot: Slot) -> None:
-        """Drop a forgotten slot's queries."""
-        self.arrived.pop(slot, None)
-        self.behind.pop(slot, None)
 
     def must_wait(self, query: Turn) -> bool:
         """Return whether a query must wait for `serve` instead of using the stored state."""
@@ -117,7 +70,7 @@ class LiveQueries:
         if run is None or not self._needs_copy(query):
             return False
         if run.is_paused or run.is_blocked:  # an in-flight message may change this
-            return query.last_message == _UNKNOWN or actor.waits_for is not None
+            return query.last_message == UNKNOWN or actor.waits_for is not None
         return True
 
     def serve(self, actor: Actor, run: ActiveRun, has_mail: bool) -> bool:
@@ -170,7 +123,7 @@ class LiveQueries:
 
     def _due(self, actor: Actor, run: ActiveRun, has_mail: bool) -> list[Turn]:
         """Return the live queries that have no message ahead of them."""
-        first = _UNKNOWN
+        first = UNKNOWN
         for message in run.mail if has_mail else ():
             # A resumption has no number. A run that keeps continuing as new always has a resumption
             # pending.

@@ -89,7 +89,7 @@ class Runs:
         self._mail = RunMail(turns, store, self.moving, self.end, code.report_unread)
         self.starts = RunStarts(turns, store, self._journals, code.workflows)
         self.early = EarlyActivations(turns, store, self._record)
-        self.live = LiveQueries(turns, store, copies, code.live_queries, self._journals.read_page)
+        self.live = LiveQueries(turns, copies, code.live_queries, self._journals.read_page)
 
     def note_open_run(self, actor: Actor, id: str) -> None:
         """Ask all replicas to verify that run `id` occupies an actor, or no run if it is empty."""
@@ -328,7 +328,6 @@ class Runs:
 
     def forget(self, slot: Slot) -> None:
         """Stop the steps of a slot's runs, and drop these runs from memory."""
-        self.live.forget(slot)
         for actor in slot.actors.values():
             if actor.run is not None:
                 self.early.drop(actor.run)  # the store's response will never arrive

@@ -18,7 +18,13 @@ from paxos_ray.machines.actors.schema.run_rows import (
     RUNNING,
     RunVersion,
 )
-from paxos_ray.machines.errors import ActorExists, MachineError, UnknownMethod, format_error
+from paxos_ray.machines.errors import (
+    ActorExists,
+    MachineError,
+    UnknownActor,
+    UnknownMethod,
+    format_error,
+)
 
 
 def failure(error: MachineError) -> Outcome:
@@ -32,6 +38,12 @@ def already_exists(creation: Turn) -> Outcome:
         return Outcome(NO_RESULT)
     why = "an actor with this key already exists. To use it as it is, pass get_if_exists=True"
     return failure(ActorExists(why))
+
+
+def not_created_yet() -> Outcome:
+    """Return the outcome of a call that would create its actor in place of a sent creation."""
+    why = "the actor's creation failed and will be retried. Inspect the actor to see the error"
+    return failure(UnknownActor(why))
 
 
 def paused(error: str | None) -> Outcome:

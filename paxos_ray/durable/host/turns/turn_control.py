@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from paxos_ray.durable.host.cache import ActorCache
+from paxos_ray.durable.host.current_mail import CurrentMail
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.slots import Actor, Slot, Turn
 from paxos_ray.durable.host.turns.scheduler import Scheduler
@@ -20,6 +21,7 @@ class TurnControl(Protocol):
     now: float
     cache: ActorCache
     scheduler: Scheduler
+    current_mail: CurrentMail
     handovers: dict[Slot, Handover]
 
     def enqueue(self, turn: Turn) -> None:

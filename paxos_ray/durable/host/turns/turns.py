@@ -37,6 +37,7 @@ from paxos_ray.durable.data.protocol import (
 )
 from paxos_ray.durable.host.actor_reads import ActorReads
 from paxos_ray.durable.host.cache import ActorCache
+from paxos_ray.durable.host.current_mail import CurrentMail
 from paxos_ray.durable.host.handover import Handover
 from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.idle_watch import IdleWatch
@@ -52,6 +53,7 @@ from paxos_ray.durable.host.turns.failures import (
     already_exists,
     failure,
     failures_of,
+    not_created_yet,
 )
 from paxos_ray.durable.host.turns.nested_calls import NestedCalls
 from paxos_ray.durable.host.turns.outcomes import RESUME, OutcomeRecorder
@@ -117,6 +119,7 @@ class Turns:
 
         self.cache = ActorCache(settings)
         self.scheduler = Scheduler(self._must_wait)
+        self.current_mail = CurrentMail(store, self.advance)
         self.recorder = OutcomeRecorder(store, settings.attempts)
         self._schedules = Schedules(store, code.planner)
         self.idle_watch: IdleWatch | None = None
@@ -132,7 +135,7 @@ class Turns:
         self.items = self._copies.items
         """Reads collection items for all turns, and tracks which turns run on copies."""
         self.runs = Runs(self, store, self._copies, code, settings.drain_s)
-        self._reads = ActorReads(self, store, self.runs, code.queries)
+        self._reads = ActorReads(self, store, self.runs, code)
 
     # -- arrival ------------------------------------------------------------------------------
 
@@ -147,10 +150,11 @@ class Turns:
             return
         awaits_mail = False
         if turn.method in self._queries and turn.kind in CALLS:
-            # A live query must see the signals that were sent before it. `LiveQueries` triggers a
+            # A live query must see the signals that were sent before it. `CurrentMail` triggers a
             # read of the slot's messages and then advances the actor.
             awaits_mail = self.runs.live.on_arrival(turn)
             if self._copies.is_concurrent(turn):
+                awaits_mail |= self.current_mail.hold(turn)
                 if actor.turn is not None and not (awaits_mail or _is_being_created(actor)):
                     self._copies.begin(turn)
                     return
@@ -197,9 +201,12 @@ class Turns:
             if not self._advance_first(actor.queue[0]):
                 break
         if actor.has_concurrent and actor.state is not None and not _is_being_created(actor):
-            self._copies.begin_queued(actor, self.runs.live.must_wait)
+            self._copies.begin_queued(actor, self._hold_query)
         if actor.run_mail:  # the signals for a run whose start was just dropped
             self.runs.advance(actor)
+
+    def _hold_query(self, query: Turn) -> bool:
+        return self.current_mail.hold(query) or self.runs.live.must_wait(query)
 
     def _answer_creations(self, actor: Actor) -> None:
         """Answer the calls to `create` that are queued behind a run, which may last for days."""
@@ -247,8 +254,11 @@ class Turns:
             is_favoured = not is_message and self.scheduler.favours_calls
             self._reads.load_state(actor, is_urgent=actor.nested > 0 or is_favoured, first=turn)
 
-        # 4. Nothing may change the actor while a query runs again, or it could be overtaken again.
-        elif actor.key in self.items.copies and self.items.holds_back(actor.key):
+        # 4. A call must not overtake its actor's creation. And nothing may change the actor while a
+        #    query runs again, or it could be overtaken again.
+        elif (not actor.state and turn.is_call and self.current_mail.hold(turn, actor.queue)) or (
+            actor.key in self.items.copies and self.items.holds_back(actor.key)
+        ):
             return False
 
         # 5. A duplicate call or a cancelled timer must have no effect, so check for them before
@@ -272,6 +282,8 @@ class Turns:
         elif turn.method == DELETE:
             self.cache.set_instance(actor, None)
             self.record(self._take(actor), Outcome(NO_RESULT, state=b""))
+        elif actor.paused and turn.method not in CREATIONS and _retries_creation(actor):
+            self.record(self._take(actor), not_created_yet())
 
         # 7. The last thing that can end a turn before it runs: its run may already exist.
         elif turn.kind not in STARTS and self.runs.starts.may_start(turn):
@@ -614,6 +626,7 @@ class Turns:
         for turn in slot.running:
             self.abort(turn, Outcome(NO_RESULT))
         self.items.forget(slot)
+        self.current_mail.forget(slot)
         self.placeholders.forget(slot)
         self.runs.forget(slot)
         for actor in list(slot.actors.values()):
@@ -638,16 +651,19 @@ def _is_withdrawn(fired: FiredTimer, actor: Actor) -> bool:
 
 def _is_being_created(actor: Actor) -> bool:
     """Return whether a copy of the actor would be constructed with the wrong arguments."""
-    turns = () if actor.state else (actor.turn, *actor.queue)
+    turns = () if actor.state else (actor.turn, *actor.queue, *(actor.paused or ())[:1])
     return any(turn is not None and turn.method in CREATIONS for turn in turns)
+
+
+def _retries_creation(actor: Actor) -> bool:
+    """Return whether the actor is missing because its sent creation failed and will be retried."""
+    return not actor.state and bool(actor.paused and actor.paused[0].method in CREATIONS)
 
 
 def _overtakes_paused(message: Turn) -> bool:
     """Return whether a message creates the actor that the failed message ahead of it needs."""
     actor = message.actor
-    if message.method not in CREATIONS or actor.state:
-        return False
-    return not (actor.paused and actor.paused[0].method in CREATIONS)
+    return message.method in CREATIONS and not (actor.state or _retries_creation(actor))
 
 
 def _resume(actor: Actor) -> None:

@@ -28,6 +28,8 @@ and with a `Wait`:
   when a creation, which may overtake it, succeeds.
 - `Placeholders.waiting`: the calls that precede its next message have not arrived. Ended when they
   arrive, or when the kept calls replace them after their caller's session ends.
+- `CurrentMail.hold`: it does not exist, and a creation may have been sent before its next call.
+  Ended when the host has read the slot's messages.
 - `Slot.draining`, `Handover.waiting`: its slot is assigned to another host and is holding back
   either all turns or this one. Ended by `Handover.update`, or when the slot is released or assigned
   back.

@@ -11,7 +11,7 @@ would make the pages of one read inconsistent.
 
 from collections.abc import Sequence
 from sys import maxsize
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.machines.actors.methods.answer_size import LOAD_BYTES, ROW_BYTES, take
 from paxos_ray.machines.actors.methods.base import StoreBase
@@ -32,6 +32,7 @@ from paxos_ray.machines.actors.schema.item_rows import (
 )
 from paxos_ray.machines.actors.schema.keys import slot_of
 from paxos_ray.machines.actors.schema.rows import (
+    CREATIONS,
     Mail,
     StoredReplies,
 )
@@ -55,6 +56,8 @@ from paxos_ray.machines.values.paged_snapshot import Fields
 
 if TYPE_CHECKING:
     from paxos_ray.machines.actors.schema.fetch_requests import FetchRequest
+
+_CREATION_FLAGS: Final[tuple[list[bool], ...]] = [], [True]  # see `Feature.WAITING_CREATIONS`
 
 
 class FetchMethods(StoreBase):
@@ -86,11 +89,11 @@ class FetchMethods(StoreBase):
         runs = []
         for request in requests:
             match request:
-                case "state and failure", str(key):
+                case "state and failure", str(key), *_:
                     actors.append(key)
                 case "journal and version", str(key), _, str(id), _:
                     runs.append((key, id))
-                case "start", str(key), _, str(id):
+                case "start", str(key), _, str(id), *_:
                     actors.append(key)
                     runs.append((key, id))
         self._tables.states.prefetch(actors)
@@ -99,12 +102,12 @@ class FetchMethods(StoreBase):
     def _fetch(self, request: Fields, left: int) -> tuple[object, int]:
         """Return one request's response and its size. Pages end after `left` bytes."""
         match request:
-            case "state and failure", str(key):
-                return self._fetch_actor(key)
+            case "state and failure", str(key), *creations if creations in _CREATION_FLAGS:
+                return self._fetch_actor(key, bool(creations))
             case "journal and version", str(key), int(epoch), str(id), int(start):
                 return self._fetch_journal((key, id), epoch, start, left)
-            case "start", str(key), int(epoch), str(id):
-                actor, size = self._fetch_actor(key)
+            case "start", str(key), int(epoch), str(id), *creations if creations in _CREATION_FLAGS:
+                actor, size = self._fetch_actor(key, bool(creations))
                 page, _ = self._fetch_journal((key, id), epoch, maxsize, left)
                 return (actor, page, self._is_outdated(slot_of(key))), size  # a `LoadedStart`
             case "items", str(key), int(epoch), wanted if PAGE_REQUEST.fits(wanted):
@@ -146,9 +149,14 @@ class FetchMethods(StoreBase):
                 return ((*found, run_id) if run_id else tuple(found)), size
         raise InvalidArguments("fetch: a request is malformed")
 
-    def _fetch_actor(self, key: str) -> tuple[Fields | None, int]:
-        """Fetch a `LoadedActor` without trailing empty fields, or None if there is no actor."""
+    def _fetch_actor(self, key: str, checks_creations: bool) -> tuple[Fields | bool | None, int]:
+        """Fetch a `LoadedActor` without trailing empty fields, or None if there is no actor.
+
+        With `checks_creations`, returns True for a missing actor that has a waiting creation.
+        """
         if (actor := self._states.get(key)) is None:
+            if checks_creations and any(m.method in CREATIONS for m in self._mail.for_actor(key)):
+                return True, 0
             return None, 0
         size = ITEM_BYTES + len(key) + len(actor.state) + len(actor.timers)
         run_id = self._runs.active(key)

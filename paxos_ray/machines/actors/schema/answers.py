@@ -5,7 +5,17 @@ They are sent as plain values, like the rows in `rows`. Types that contain other
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NotRequired, Self, TypedDict, cast
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    NotRequired,
+    Self,
+    TypedDict,
+    cast,
+)
 
 from paxos_ray.machines.actors.schema.retention_rows import (
     RetentionSummary,
@@ -134,12 +144,12 @@ class LoadedStart(NamedTuple):
     """Everything that a host needs to start a run.
 
     Attributes:
-        actor: A `LoadedActor`, or None.
+        actor: A `LoadedActor`, or None. True if the host asked for creations and one is waiting.
         run: A `RunPage` without rows, or None.
         is_outdated: Whether the slot's owner runs outdated code.
     """
 
-    actor: Plain[LoadedActor] | None
+    actor: Plain[LoadedActor] | Literal[True] | None
     run: Plain[RunPage] | None
     is_outdated: bool
 

@@ -9,6 +9,8 @@ type FetchRequest = (
     tuple[Literal["state", "state and failure"], str]  # key
     | tuple[Literal["journal and version"], str, int, str, int]  # key, epoch, run ID, first entry
     | tuple[Literal["start"], str, int, str]  # key, epoch, run ID
+    | tuple[Literal["state and failure"], str, Literal[True]]  # also looks for a waiting creation
+    | tuple[Literal["start"], str, int, str, Literal[True]]  # likewise
     | tuple[Literal["items"], str, int, Plain[PageRequest]]  # key, epoch, page
     | tuple[Literal["epoch", "outdated"], int]  # slot
     | tuple[Literal["start hints"]]
