@@ -9,17 +9,20 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Any
 
 import paxos_ray
 from paxos_ray import step
 from tests.durable.reruns.programs import (
     Abandon,
+    Awaited,
     Body,
     Call,
     Child,
     Compensated,
     Counted,
+    Detached,
     Gather,
     Gauged,
     Offer,
@@ -38,6 +41,9 @@ from tests.durable.reruns.trials import Trial
 
 GROUPS = "even", "odd"
 """Workers alternate between two groups by depth, so that a callee can outlive its caller."""
+
+DETACHED = "detached"
+"""In place of a group, the processes of all detached steps."""
 
 ACCOUNTS = "accounts"
 ATTEMPTS = 5
@@ -94,6 +100,7 @@ class Frame:
     scope: str = "0"
     depth: int = 0
     in_step: bool = False
+    is_detached: bool = False
     is_retried: bool = True  # whether anything repeats this code after an error
     step_attempts: int = ATTEMPTS
 
@@ -121,7 +128,8 @@ class Frame:
     def point(self, label: str, *, can_raise: bool = True) -> None:
         """Mark a place where a fault can strike."""
         point = f"{self.path} {label}"
-        self.trial.note("point", point, self.group, can_raise and self.is_retried)
+        victim = DETACHED if self.is_detached else self.group
+        self.trial.note("point", point, victim, can_raise and self.is_retried)
         self.trial.reach(point)
 
     def worker(self) -> Any:
@@ -177,9 +185,11 @@ def run(statement: Statement, frame: Frame) -> Any:
     """Run a statement, and return the part of its result that no fault may change."""
     match statement:
         case Write(target, method, args):
-            return _comparable(statement, getattr(frame.handle(target), method)(*args))
+            return _comparable(statement, attrgetter(method)(frame.handle(target))(*args))
         case Threads(write):
             _run_threads(write, frame)
+        case Awaited(write):
+            asyncio.run(_await_twice(write, frame))
         case Withdraw(amount):
             _withdraw(amount, frame)
         case Offer(item, fix):
@@ -227,6 +237,11 @@ def _run_threads(write: Write, frame: Frame) -> None:
 
     with ThreadPoolExecutor(2) as pool:
         list(pool.map(work, range(2)))
+
+
+async def _await_twice(write: Write, frame: Frame) -> None:
+    method = getattr(frame.handle(write.target), write.method)
+    await asyncio.gather(method.remote(*write.args), method.remote(*write.args))
 
 
 def _withdraw(amount: int, frame: Frame) -> None:
@@ -315,8 +330,11 @@ async def run_flow(statement: Statement, frame: Frame) -> Any:
     match statement:
         case Step(body):
             return await retried(run_body, body, replace(frame, in_step=True))
+        case Detached(body):
+            frame = replace(frame, in_step=True, is_detached=True)
+            return await retried.options(detached=True)(run_body, body, frame)
         case Write(target, method, args):
-            result = await retried(getattr(frame.handle(target), method), *args)
+            result = await retried(attrgetter(method)(frame.handle(target)), *args)
             return _comparable(statement, result)
         case Call() | Child():
             function, args = _invocation(statement, frame)

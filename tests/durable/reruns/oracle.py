@@ -12,7 +12,7 @@ so these rules say what they may change:
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from tests.durable.reruns.interpreter import GROUPS
+from tests.durable.reruns.interpreter import DETACHED, GROUPS
 from tests.durable.reruns.programs import Statement, outline
 from tests.durable.reruns.stages import Outcome, Stage
 from tests.durable.reruns.trials import CRASH, RETRY, Fault, Trial
@@ -26,7 +26,7 @@ ALLOWED_ERRORS: dict[str, Callable[[Trial], bool]] = {
 
 class Point(NamedTuple):
     name: str
-    group: str
+    victim: str  # the group whose host runs this code, or `DETACHED`
     can_raise: bool
 
 
@@ -50,14 +50,14 @@ def _outcomes(stage: Stage, program: Statement, expected: Outcome) -> Iterator[O
     retried = stage.play(program, retries + [plan * 3 for plan in retries[-1:]])
     yield from retried
 
-    crashes = {(Fault(CRASH, point.name),): point.group for point in points}
+    crashes = {(Fault(CRASH, point.name),): point.victim for point in points}
     # A crash can also come after a handler's write, before the host has recorded the error.
     for outcome in retried[: len(retries)]:
         for point in _handlers_reached(outcome):
-            crashes[*outcome.trial.faults, Fault(CRASH, point.name)] = point.group
-    for group in GROUPS:
-        if plans := [plan for plan, victim in crashes.items() if victim == group]:
-            yield from stage.play(program, plans, victim=group)
+            crashes[*outcome.trial.faults, Fault(CRASH, point.name)] = point.victim
+    for victim in (*GROUPS, DETACHED):
+        if plans := [plan for plan in crashes if crashes[plan] == victim]:
+            yield from stage.play(program, plans, victim)
 
 
 def _points(outcome: Outcome) -> list[Point]:

@@ -34,6 +34,13 @@ class Threads(Statement):
 
 
 @dataclass(frozen=True)
+class Awaited(Statement):
+    """Make the same write twice with `remote`, and await both in an event loop."""
+
+    write: Write
+
+
+@dataclass(frozen=True)
 class Withdraw(Statement):
     """Withdraw from the account. If that is refused, deposit the amount and withdraw again."""
 
@@ -116,6 +123,13 @@ class Start(Statement):
 @dataclass(frozen=True)
 class Step(Statement):
     """Run the body in a step."""
+
+    body: Body
+
+
+@dataclass(frozen=True)
+class Detached(Statement):
+    """Run the body in a detached step. A crash kills the step's process."""
 
     body: Body
 

@@ -17,6 +17,7 @@ from paxos_ray.client.event_loop import shared_loop
 from tests.durable.reruns.interpreter import (
     ACCOUNTS,
     ATTEMPTS,
+    DETACHED,
     GROUPS,
     TARGETS,
     Account,
@@ -130,7 +131,7 @@ class Stage:
                     lambda: all(trial.notes("victim") for trial in trials),
                     lambda: f"not reached: {[trial.pending_faults() for trial in trials]}",
                 )
-                self._kill(victim, *trials[0].notes("victim")[0])
+                self._kill(victim, {pid for each in trials for (pid,) in each.notes("victim")})
         finally:
             for trial in trials:
                 trial.release()
@@ -141,8 +142,9 @@ class Stage:
         self._collect_failures({caller.trial.name: caller for caller in callers})
         return [Outcome(each.trial, self._state(each.trial), each.failures) for each in callers]
 
-    def _kill(self, group: str, pid: int) -> None:
-        os.kill(pid, signal.SIGKILL)
+    def _kill(self, victim: str, pids: set[int]) -> None:
+        for pid in pids:
+            os.kill(pid, signal.SIGKILL)
 
     def _pass_time(self) -> None:
         pass
@@ -184,9 +186,12 @@ class Stage:
 
 
 class LocalStage(Stage):
-    def _kill(self, group: str, pid: int) -> None:
-        """`kill_hosts` would also kill the victim's callers and callees."""
-        (host,) = (each for each in self._island._hosts._services.values() if each.name == group)
+    def _kill(self, victim: str, pids: set[int]) -> None:
+        if victim == DETACHED:
+            self._island.kill_detached_steps()
+            return
+        # `kill_hosts` would also kill the victim's callers and callees.
+        (host,) = (each for each in self._island._hosts._services.values() if each.name == victim)
         shared_loop().call_soon_threadsafe(host.kill)
         until(lambda: host.client.closed)
 

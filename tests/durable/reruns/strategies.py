@@ -15,11 +15,13 @@ from hypothesis import strategies as st
 from tests.durable.reruns.oracle import check
 from tests.durable.reruns.programs import (
     Abandon,
+    Awaited,
     Body,
     Call,
     Child,
     Compensated,
     Counted,
+    Detached,
     Gather,
     Gauged,
     Offer,
@@ -50,6 +52,7 @@ ADDITIONS = [
 WRITES = [
     *ADDITIONS,
     Write("account", "deposit", (2,)),
+    Write("total", "increment.send", (1,)),
     Write("counter", "set", (5,)),
     Write("list", "append", ("b",)),
     Write("list", "clear"),
@@ -62,6 +65,7 @@ WRITES = [
 
 _LEAVES = {
     Threads: st.sampled_from(ADDITIONS).map(Threads),
+    Awaited: st.sampled_from(ADDITIONS).map(Awaited),
     Withdraw: st.sampled_from([1, 2]).map(Withdraw),
     Offer: st.builds(Offer, st.sampled_from([1, 2]), st.sampled_from(["resize", "clear"])),
     Refill: st.just(Refill()),
@@ -69,22 +73,24 @@ _LEAVES = {
     Reserve: st.just(Reserve()),
 }
 _ACTORS = Call, Send, Child, Start
-_IN_CODE = Write, Threads, Withdraw, Offer, Refill, Compensated, Counted, Gauged, *_ACTORS
-_IN_WORKFLOWS = Step, Write, Undone, Gather, *_ACTORS
+_TRY_BLOCKS = Compensated, Counted, Gauged
+_IN_CODE = Write, Threads, Awaited, Withdraw, Offer, Refill, *_TRY_BLOCKS, *_ACTORS
+_IN_WORKFLOWS = Step, Detached, Write, Undone, Gather, *_ACTORS
 _IN_OWN_WORKFLOW = Abandon, Reserve, *_IN_WORKFLOWS
 
 THEMES: dict[str, Collection[type]] = {
     "methods": {Call, Send, Write},
-    "method-patterns": {Call, Send, Threads, Withdraw, Offer, Refill},
-    "method-handlers": {Call, Send, Write, Compensated, Counted, Gauged},
+    "method-patterns": {Call, Send, Threads, Awaited, Withdraw, Offer, Refill},
+    "method-handlers": {Call, Send, Write, *_TRY_BLOCKS},
     "steps": {Start, Step, Write, Child, Gather},
-    "step-threads": {Start, Step, Threads},
+    "step-threads": {Start, Step, Threads, Awaited},
     "step-refusals": {Start, Step, Withdraw, Offer, Write},
     "step-refills": {Start, Step, Refill},
-    "step-handlers": {Start, Step, Write, Compensated, Counted, Gauged},
+    "step-handlers": {Start, Step, Write, *_TRY_BLOCKS},
     "undos": {Start, Write, Abandon, Undone},
     "rewinds": {Start, Write, Reserve, Undone},
-    "everything": {*_IN_CODE, *_IN_OWN_WORKFLOW},
+    "detached": {Start, Detached, Write, Threads, Withdraw, Refill, *_TRY_BLOCKS},
+    "mixed": {*_IN_CODE, *_IN_OWN_WORKFLOW} - {Detached},  # whose processes start slowly on Ray
 }
 """The statements that a search may use. With few of them, even a small sample combines them."""
 
@@ -123,7 +129,7 @@ class _Builder:
 
     def _statement(self, kinds: Collection[type], depth: int) -> Statement:
         self._space -= 1
-        choices = [kind for kind in kinds if kind in self._leaves or kind is Step]
+        choices = [kind for kind in kinds if kind in self._leaves or kind in (Step, Detached)]
         if self._space > 0:  # the simple statements appear twice, or programs would only nest
             choices += [kind for kind in kinds if depth < MAX_DEPTH or kind not in _ACTORS]
         kind = self._choose(choices)

@@ -23,4 +23,4 @@ def test_on_a_test_island(stage: Stage, theme: str) -> None:
 
 def test_on_ray(cluster: str) -> None:
     with ray_stage() as stage:
-        search(stage, Sample("everything", seed=1, size=5), shrinks=False)
+        search(stage, Sample("mixed", seed=1, size=5), shrinks=False)
