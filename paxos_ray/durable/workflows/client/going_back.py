@@ -2,8 +2,8 @@
 
 This kind of retry reruns that step and all later ones. Their calls keep their idempotency keys, so
 the island returns the original responses unless the user asks for new keys. If the method has since
-undone those calls, the run would continue without their effects. Only the user knows whether it has,
-so a retry that would keep such work is rejected until the user chooses.
+undone those calls, the run would continue without their effects. Only the user knows that, so a
+retry that would keep such work is rejected until the user chooses.
 """
 
 import logging
