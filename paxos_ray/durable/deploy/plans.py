@@ -24,6 +24,7 @@ from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import GivenMigrations
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
+from paxos_ray.durable.deploy.bare_steps import refuse_bare_steps
 from paxos_ray.durable.deploy.class_warnings import (
     warn_of_loops,
 )
@@ -246,6 +247,9 @@ def successor(
     `group` is None for a new group.
     """
     current = None if group is None else group.deployment
+    # Code that the group has run before must keep deploying, or its open runs would be stranded.
+    if current is None or code["fingerprint"] not in (current["fingerprint"], *current["former"]):
+        refuse_bare_steps(wanted.cls)
     failed_migrations = () if group is None else group.summary["failed migrations"]
     settings = wanted.deployed_settings
     with HomeClientScope(client):

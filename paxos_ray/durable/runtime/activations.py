@@ -82,7 +82,7 @@ from paxos_ray.machines.actors.schema.run_rows import (
     WAITING,
 )
 from paxos_ray.machines.classes.results import failure_of, raised
-from paxos_ray.machines.errors import NestedCall, TooLarge, TurnCancelled
+from paxos_ray.machines.errors import InvalidClass, NestedCall, TooLarge, TurnCancelled
 from paxos_ray.machines.level import Feature
 
 MAX_CONTINUATIONS: Final = 100
@@ -243,6 +243,8 @@ class Activations:
             loaded.size += effects.size - effects.transient_bytes  # sent messages are not retained
             turn.item_bytes = min(loaded.memory_bytes, self._most_bytes)
             try:
+                if execution.unawaited.mistake:
+                    raise InvalidClass(execution.unawaited.mistake)
                 self._check(turn, loaded, effects)
                 outcome = self._outcome(turn, loaded, effects)
             except BaseException as error:  # noqa: BLE001 - passed to the run's callers

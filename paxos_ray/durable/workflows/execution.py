@@ -169,7 +169,7 @@ class Execution:
         # Its steps.
         self._steps: dict[str, Step] = {}  # steps that the method is waiting for, by key
         self._occurrences: dict[str, int] = {}  # number of calls with each identity
-        self.unawaited = UnawaitedSteps(workflow.warn)
+        self.unawaited = UnawaitedSteps(workflow.warn, version >= Version.AWAITED_STEPS)
         self._due = DueSteps()
         self._queued = QueuedSteps()
         self._undos = UndoSteps(self._steps)

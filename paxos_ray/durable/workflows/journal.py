@@ -31,6 +31,7 @@ class Version:
     FUNCTIONS: Final = 4  # see `Entry.functions`
     NO_RENAMES: Final = 4  # the method has never received a value with a renamed field
 
+    AWAITED_STEPS: Final = 5  # a statement that discards a step fails the run
     PORTABLE_DIGESTS: Final = 5  # the digests of steps and their calls ignore the Python version
     CHOSEN_KEYS: Final = 5  # a retry from a step needs `new_keys` if it would skip calls
 

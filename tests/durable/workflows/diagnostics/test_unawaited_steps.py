@@ -19,8 +19,8 @@ def mark_paid():
 class Order:
     @workflow
     async def dropped(self):
-        step(mark_paid)  # forgotten
-        step.options(key="{ship}")(mark_paid)  # forgotten
+        bool(step(mark_paid))  # forgotten
+        bool(step.options(key="{ship}")(mark_paid))  # forgotten
         await context().receive("go")
 
     @workflow
