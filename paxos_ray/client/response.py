@@ -64,8 +64,10 @@ class Response[T](metaclass=_WithAdvice):
         "_error",
         "_if_unknown",
         "_interruption",
+        "_is_refused",
         "_value",
         "explain_timeout",
+        "has_run",
         "intercept",
         "may_repeat",
         "receiver",
@@ -83,6 +85,8 @@ class Response[T](metaclass=_WithAdvice):
         self.intercept: Callable[[Exception | None], bool] | None = None
         # Takes the timeout of a wait that expired and returns a suffix for the error message.
         self.explain_timeout: Callable[[float], str] | None = None
+        self.has_run = False  # whether the call has started a run, whose outcome it waits for
+        self._is_refused = False
         self._done = False
         self._value: Any = None
         self._error: Exception | None = None
@@ -213,6 +217,15 @@ class Response[T](metaclass=_WithAdvice):
     def interruption(self) -> TimedOut | None:
         """The last error passed to `interrupt`, if any."""
         return self._interruption
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the island has responded that the call had no effect. For the client only."""
+        return self._is_refused and self._error is not None and not self.has_run
+
+    def note_refusal(self, is_refused: bool) -> None:
+        """Record whether the reply about to be delivered is an error. For the client only."""
+        self._is_refused = is_refused
 
     def when_done(self, callback: Callable[[], object]) -> Callable[[], None]:
         """Register a callback for when the result arrives or the wait is interrupted.

@@ -24,6 +24,7 @@ from paxos_ray.machines import (
     value_of,
 )
 from paxos_ray.machines.pickling.changed_classes import receiver
+from paxos_ray.machines.replies import ERROR, RAISED
 from paxos_ray.wire.errors import InvalidArgument, OutcomeUnknown
 
 BATCH = 2_000
@@ -86,6 +87,7 @@ def value_for(response: Response[Any], reply: Reply) -> Any:
 
 def deliver(response: Response[Any], reply: Reply) -> None:
     """Set the result or error of `response` from a reply."""
+    response.note_refusal(reply.status is ERROR or reply.status is RAISED)
     try:
         value = value_for(response, reply)
     except Exception as error:  # noqa: BLE001 - the method may raise anything

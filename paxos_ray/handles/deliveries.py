@@ -130,7 +130,7 @@ class Taking[V = Any](Holding[Taken[V]]):
 
     def block(self, client: Client, queue: str, delivery: int) -> TakingBlock | None:
         """Return this context manager's block that holds the delivery, if any."""
-        own = client is self._queue.client and queue == self._queue.name
+        own = client.core is self._queue.client.core and queue == self._queue.name
         return self._blocks.get(delivery) if own else None
 
     def is_over(self, number: int) -> bool:

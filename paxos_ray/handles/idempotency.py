@@ -4,9 +4,11 @@ from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from functools import cache, partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple
+from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.lending import lenders, lent_variables
+from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
@@ -27,12 +29,41 @@ _GRANTING = Action.REQUEST, Action.RENEW
 _SESSIONLESS = Action.WRITE, Action.MANAGE, Action.REVOKE
 
 
-class StepKeys(list[tuple[str, str]]):
-    """Replaces `IdempotencyKey.compared` in a step's key.
+_TRIES: Final = b"try "
 
-    A step's key is derived from the call's arguments. This list receives the object name and the
-    final key.
-    """
+
+class AutomaticKeys:
+    """Replaces `IdempotencyKey.compared` in a key that is derived from the call's arguments."""
+
+    __slots__ = ()
+
+    def scoped(self, key: str, prefix: str) -> str:
+        """Return the key within a prefix. See `IdempotencyKey.within`."""
+        return _scoped(key, prefix)
+
+    def attach(self, key: IdempotencyKey, operation: Operation) -> Operation:
+        """Attach the final key to an operation, and remember it."""
+        raise NotImplementedError
+
+
+class StepKeys(list[tuple[str, str]], AutomaticKeys):
+    """The object name and the final key of each call that a step's attempt has made."""
+
+    def attach(self, key: IdempotencyKey, operation: Operation) -> Operation:
+        """See `AutomaticKeys`."""
+        name, method, _ = operation
+        self.append((name, key.key))
+        digest = call_digest(method, ([], {}), (), {})
+        # Digests match if they share a form, so this one affects only the callee's `call_id`.
+        tries = b"%b%012d" % (_TRIES, key.tries) if key.tries else b""
+        return with_key(operation, key.key, key.ttl_ms, digest + tries)
+
+
+def _scoped(key: str, prefix: str) -> str:
+    if len(prefix + key) <= MAX_KEY_LENGTH:
+        return prefix + key
+    digest = sha256((prefix + key).encode("utf-8", "surrogatepass")).hexdigest()
+    return with_holder(digest, holder_in(key))
 
 
 class IdempotencyKey(NamedTuple):
@@ -40,8 +71,24 @@ class IdempotencyKey(NamedTuple):
 
     key: str
     ttl_ms: int
-    compared: Sequence[Any] = ()
+    compared: Sequence[Any] | AutomaticKeys = ()
     """Values to compare instead of the arguments when a standard object's call is retried."""
+    on_sent: Callable[[Response[Any] | None], None] | None = None
+    """Receives the response to each call with this key, or None if the call was not sent.
+
+    `Response.is_refused` later says whether the call definitely had no effect.
+    """
+    tries: int = 0
+    """How many calls with this automatic key were refused. The callee's `call_id` includes it."""
+
+    @staticmethod
+    def tries_in(digest: bytes) -> str:
+        """Return the text that stands for `tries` in a call's digest, or "" if there is none."""
+        last_form = digest[-16:]
+        return last_form.decode("latin-1") if last_form.startswith(_TRIES) else ""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return IdempotencyKey, (self.key, self.ttl_ms, self.compared)
 
     @classmethod
     def checked(
@@ -81,10 +128,9 @@ class IdempotencyKey(NamedTuple):
 
         Retries are compared by `args` and `kwargs`. Raises `InvalidArguments`.
         """
-        name, method, _ = operation
-        if isinstance(self.compared, StepKeys):
-            self.compared.append((name, self.key))
-            return with_key(operation, self.key, self.ttl_ms, call_digest(method, ([], {}), (), {}))
+        if isinstance(self.compared, AutomaticKeys):
+            return self.compared.attach(self, operation)
+        _, method, _ = operation
         try:
             digest = call_digest(method, parameters, args, kwargs, level, is_repeated_step())
         except Exception as error:
@@ -96,15 +142,12 @@ class IdempotencyKey(NamedTuple):
 
     def within(self, prefix: str) -> IdempotencyKey:
         """Return this key scoped to one of several handles that share an object."""
-        key = prefix + self.key
-        if len(key) > MAX_KEY_LENGTH:
-            digest = sha256(key.encode("utf-8", "surrogatepass")).hexdigest()
-            key = with_holder(digest, holder_in(self.key))
-        return self._replace(key=key)
+        scoped = self.compared.scoped if isinstance(self.compared, AutomaticKeys) else _scoped
+        return self._replace(key=scoped(self.key, prefix))
 
     def comparing(self, values: Sequence[Any]) -> IdempotencyKey:
         """Return a key that compares retries by `values` instead of the call's arguments."""
-        return self if isinstance(self.compared, StepKeys) else self._replace(compared=values)
+        return self if isinstance(self.compared, AutomaticKeys) else self._replace(compared=values)
 
     def attach_to_standard(self, operation: Operation, client: Client) -> Operation:
         """Attach this key to a standard object's operation. See `attach`.
@@ -118,6 +161,8 @@ class IdempotencyKey(NamedTuple):
                 "effect belongs to this process's session, and ends with it. Call it without a "
                 "key; a retry has to get its own"
             )
+        if isinstance(self.compared, AutomaticKeys):
+            return self.compared.attach(self, operation)
         if (level := digest_level(client)) < Feature.PORTABLE_DIGESTS:
             level = FIRST  # until then, these digests have no form for tables
         return self.attach(operation, _parameters(method), self.compared or arguments, {}, level)
@@ -129,6 +174,12 @@ def digest_level(client: Client) -> int:
     # know the island's level yet.
     context = current_context.get()
     return context.level if type(context) is Context else max(client.level, OLDEST_SERVED)
+
+
+def method_keys(client: Client) -> Any:
+    """Return the `MethodKeys` for a call through this client, or None outside a method."""
+    keys_on = getattr(current_context.get(), "_keys_on", None)
+    return None if keys_on is None else keys_on(client)
 
 
 def is_repeated_step() -> bool:
@@ -184,13 +235,20 @@ class MethodWithKey[**P, R](partial[R]):
     else:
 
         def __call__(self, /, *args, **kwargs):
-            """Call the method. Inside a step, the call is given a key automatically."""
-            is_exempt = self.func is _call_with or kwargs.get("ephemeral")
-            step = None if is_exempt else current_step.get()
-            if step is None:
+            """Call the method. Inside a method or a step, the call is given a key automatically."""
+            if self.func is _call_with or kwargs.get("ephemeral"):
                 return super().__call__(*args, **kwargs)
-            island = self.args[0]._client.island_id  # noqa: SLF001 - same package
-            if (key := step._key_for_call(island, (self, args, kwargs))) is None:
+            handle = self.args[0]
+            client = handle._client  # noqa: SLF001 - same package
+            if lenders and (variables := lent_variables(client)) is not None:
+                return variables.run(self, *args, **kwargs)
+            key = None
+            if (step := current_step.get()) is not None:
+                key = step._key_for_call(client.island_id, (self, args, kwargs))
+            elif (keys := method_keys(client)) is not None:
+                target = repr(handle._identifiers())  # noqa: SLF001 - same package
+                key = keys.key_for(target, self.func.__name__, (args, kwargs), is_overwrite=False)
+            if key is None:
                 return super().__call__(*args, **kwargs)
             return _call_with(self, key, *args, **kwargs)
 

@@ -7,6 +7,7 @@ and sends the operation. Subclasses implement these stages: `_operation`, `_with
 with a method's commit.
 """
 
+import asyncio
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -18,6 +19,7 @@ from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.interfaces import ArgumentFailed, References
+from paxos_ray.client.lending import lenders, lent_variables
 from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.reads.read_batches import Consistency, check_consistency
@@ -31,6 +33,7 @@ from paxos_ray.handles.idempotency import (
     accepts_step_key,
     current_step,
     is_unsafe_to_repeat,
+    method_keys,
     needs_session,
 )
 from paxos_ray.handles.identified import Identified
@@ -220,7 +223,7 @@ class Method[T](Identified):
         timeout_s = self._timeout_of(kwargs)
         limit_s = FIRST_ANSWER_TIMEOUT_S if timeout_s is None else limit_of(timeout_s)
         try:
-            operation = self._prepare(args, kwargs, limit_s)  # copies the arguments
+            operation, _ = self._prepare(args, kwargs, limit_s)  # copies the arguments
         except ArgumentFailed as failed:
             raise failed.error from None
         first_query, next_query = (
@@ -287,6 +290,48 @@ class Method[T](Identified):
         )
         return key
 
+    def _method_key(self, operation: Operation, call: object) -> IdempotencyKey | None:
+        """Return an automatic key if the caller is a method, which may run again."""
+        _, method, arguments = operation
+        if not accepts_step_key(method, arguments) or (keys := method_keys(self._client)) is None:
+            return None
+        try:
+            if self._is_query:
+                return None
+        except PaxosError:  # if reading the class fails, so does the call
+            return None
+        target = f"{self._callee().actor} {self._object}"
+        is_overwrite = not is_unsafe_to_repeat(method)
+        key: IdempotencyKey | None = keys.key_for(target, method, call, is_overwrite)
+        return key
+
+    def _keyed_call(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> tuple[Operation, int, IdempotencyKey | None]:
+        """Return a call's operation, the feature level that it requires, and its key, if any."""
+        operation, level = self._operation(args, kwargs)
+        key = self._key_for(operation, args, kwargs)
+        if key is None and current_context.get() is not None:
+            key = self._method_key(operation, (args, kwargs))
+        if key is not None:
+            operation = self._with_key(key, operation, args, kwargs)
+        elif repeats or task_origin.get():
+            self._warn_of_repeat(operation)
+        return operation, level, key
+
+    def _send_with(
+        self, key: IdempotencyKey | None, operation: Operation, patience_s: float | None
+    ) -> Response[T]:
+        """Send an operation, and report its response to its automatic key."""
+        if key is None or key.on_sent is None:
+            return self._send(operation, patience_s)
+        response = None
+        try:
+            response = self._send(operation, patience_s)
+        finally:
+            key.on_sent(response)
+        return response
+
     def _warn_of_repeat(self, operation: Operation) -> None:
         """Warn if a call without an idempotency key may be a duplicate."""
         _, method, arguments = operation
@@ -338,6 +383,8 @@ class Method[T](Identified):
     def _send_message(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[Any]:
         if self._reads:
             raise InvalidArgument(f"a message has no result, and {self!r} is a query")
+        if lenders and (variables := lent_variables(self._client)) is not None:
+            return variables.run(Method._send_message, self, args, kwargs)
         context = sending_context(self._client)
         if type(context) is not Context:  # a replicated method cannot call the island or Ray
             self._check_message(args, kwargs)
@@ -359,7 +406,13 @@ class Method[T](Identified):
         if (key := self._key_for(operation, args, kwargs)) is not None:
             operation = self._with_key(key, operation, args, kwargs)
         if context is None:
-            return self._post(operation, size)
+            posted = None
+            try:
+                posted = self._post(operation, size)
+            finally:
+                if key is not None and key.on_sent is not None:
+                    key.on_sent(posted)
+            return posted
         message = self._message(operation, size)
         if type(context) is Context:
             send_from_replicated(context, message)
@@ -385,16 +438,20 @@ class Method[T](Identified):
         return InvalidArgument(f"delay_ms is for messages: use send instead of calling {self!r}")
 
     def _remote(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[T]:
+        if lenders and (variables := lent_variables(self._client)) is not None:
+            return variables.run(self._remote, args, kwargs)
         try:
-            operation = self._prepare(args, kwargs, self.patience_s or None)
+            operation, key = self._prepare(args, kwargs, self.patience_s or None)
         except ArgumentFailed as failed:
             return Response.failed(failed.error)
-        return self._send(operation, self.patience_s)
+        if key is None:
+            return self._send(operation, self.patience_s)
+        return self._send_with(key, operation, self.patience_s)
 
     def _prepare(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], limit_s: float | None
-    ) -> Operation:
-        """Build the operation to send for these arguments.
+    ) -> tuple[Operation, IdempotencyKey | None]:
+        """Build the operation to send for these arguments, and return it with its key.
 
         Waits up to `limit_s` seconds to resolve ObjectRefs. Raises `ArgumentFailed`, or an error
         for invalid arguments.
@@ -404,17 +461,15 @@ class Method[T](Identified):
         references = self.references
         if references.among(args, kwargs):
             args, kwargs = references.resolved(args, kwargs, limit_s)
-        operation, level = self._operation(args, kwargs)
-        if (key := self._key_for(operation, args, kwargs)) is not None:
-            operation = self._with_key(key, operation, args, kwargs)
-        elif repeats or task_origin.get():
-            self._warn_of_repeat(operation)
+        operation, level, key = self._keyed_call(args, kwargs)
         if level > OLDEST_SERVED:
             patience_s = self.patience_s if limit_s is None else limit_s
             feature_level.require(self._client, level, patience_s, is_brief=True)
-        return operation
+        return operation, key
 
     async def _submit(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Response[T]:
+        if lenders and (variables := lent_variables(self._client)) is not None:
+            return await asyncio.create_task(self._submit(args, kwargs), context=variables)
         if self._delay_ms:
             raise self._refuse_delay()
         references = self.references
@@ -424,14 +479,17 @@ class Method[T](Identified):
                 args, kwargs = await references.resolved_async(args, kwargs, limit_s)
             except ArgumentFailed as failed:
                 return Response.failed(failed.error)
-        operation, level = self._operation(args, kwargs)
-        if (key := self._key_for(operation, args, kwargs)) is not None:
-            operation = self._with_key(key, operation, args, kwargs)
-        elif repeats or task_origin.get():
-            self._warn_of_repeat(operation)
+        operation, level, key = self._keyed_call(args, kwargs)
         if level > OLDEST_SERVED:
             await feature_level.require_async(self._client, level)
-        return await self._send_async(operation)
+        if key is None or key.on_sent is None:
+            return await self._send_async(operation)
+        response = None
+        try:
+            response = await self._send_async(operation)
+        finally:
+            key.on_sent(response)
+        return response
 
     def _wait(
         self, args: tuple[Any, ...], kwargs: dict[str, Any], timeout_s: Duration | None = None
@@ -440,6 +498,8 @@ class Method[T](Identified):
 
         Raises `TimedOut`, the call's own error, or any error that `remote` raises.
         """
+        if lenders and (variables := lent_variables(self._client)) is not None:
+            return variables.run(self._wait, args, kwargs, timeout_s)
         limit_s = limit_of(timeout_s)
         if limit_s is None:
             if task_origin.get():
@@ -447,13 +507,13 @@ class Method[T](Identified):
             return self._remote(args, kwargs).result()
         began = real_time.monotonic()
         try:
-            operation = self._prepare(args, kwargs, limit_s)
+            operation, key = self._prepare(args, kwargs, limit_s)
         except ArgumentFailed as failed:
             raise failed.error from None
         left_s = max(0.0, limit_s - (real_time.monotonic() - began))
         patience_s = left_s if self.patience_s is None else min(left_s, self.patience_s)
         try:
-            response = self._send(operation, patience_s)
+            response = self._send_with(key, operation, patience_s)
         except Overloaded as error:
             if real_time.monotonic() - began < limit_s:  # the timeout was not the cause
                 raise

@@ -72,6 +72,11 @@ class DecodedResponse[T](Response[T]):
         return self._plain.done()
 
     @property
+    def is_refused(self) -> bool:
+        """See `Response.is_refused`."""
+        return self._plain.is_refused
+
+    @property
     def error(self) -> Exception | None:
         """See `Response.error`."""
         if not self._done and self._plain.done() and self._plain.error is None:

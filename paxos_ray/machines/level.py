@@ -373,6 +373,8 @@ class Feature:
     """Equal values have the same digest on every Python version, however they were built."""
     WAITING_CREATIONS: Final = 23
     """A host's read of a missing actor can report that a message is about to create it."""
+    TURN_KEYS: Final = 23
+    """A method's calls have automatic idempotency keys."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

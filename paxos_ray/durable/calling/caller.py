@@ -323,6 +323,7 @@ class ActorCaller:
             else:
                 response.set_result(result)
         elif reply.startswith(RUN_STARTED):
+            response.has_run = True
             if response.intercept is not None:  # a run's errors are not rejections of this call
                 response.intercept(None)
             key, id = pickle.loads(reply.removeprefix(RUN_STARTED))

@@ -1,0 +1,268 @@
+"""Gives the calls of code that may run again the same idempotency keys each time.
+
+A call is identified by its *subject*, a digest of its method and arguments, and by a number that
+tells equal calls apart. `CallNumbers` hands out the numbers, and `MethodKeys` builds a method's
+keys from them. `machines.replica.turn_keys` explains what the island does with those keys.
+"""
+
+import json
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from hashlib import blake2b, sha256
+from typing import Any, Final
+
+from paxos_ray.client.response import Response
+from paxos_ray.durable.data.protocol import Keyed
+from paxos_ray.handles.idempotency import AutomaticKeys, IdempotencyKey
+from paxos_ray.machines.actors.schema import turn_keys
+from paxos_ray.machines.actors.schema.turn_keys import KeyOrigin, SpentRow, Stamp
+from paxos_ray.machines.classes.call_digest import step_digests
+from paxos_ray.machines.operations import MAX_KEY_LENGTH, Operation, with_key
+
+MAX_KEYS: Final = 10_000
+"""How many calls of one attempt get their own keys. Overwrites are counted separately."""
+
+_SHARED: Final = "shared".ljust(turn_keys.CALL_DIGITS)
+
+
+@dataclass(slots=True)
+class NumberedCall:
+    """A call's `number` among equal calls, and how many `tries` with that number were refused."""
+
+    number: int
+    tries: int = 0
+    response: Response[Any] | None = None
+    is_unsent: bool = False
+
+    def on_sent(self, response: Response[Any] | None) -> None:
+        """Serve as the call's `IdempotencyKey.on_sent`."""
+        self.response = response
+        self.is_unsent = response is None
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the call is known to have had no effect. A timeout does not show that."""
+        return self.is_unsent or (self.response is not None and self.response.is_refused)
+
+
+class CallNumbers:
+    """Numbers an attempt's equal calls, and reuses the numbers of those that had no effect.
+
+    A refused call leaves its key unused. If the next equal call had another number, a rerun would
+    apply the first call, which may now succeed, and would then not know about the second.
+
+    `counts` has the highest number for each subject. Use an instance from one thread at a time.
+    """
+
+    __slots__ = ("_open", "counts")
+
+    def __init__(self, counts: dict[str, int]) -> None:
+        self.counts = counts
+        self._open: dict[str, list[NumberedCall]] = {}  # the calls that may yet free their number
+
+    def take(self, subject: str) -> NumberedCall:
+        """Return the number for a call. Pass its `on_sent` along with the call's key."""
+        calls = self._open.setdefault(subject, [])
+        # Calls to one target are answered in order, so the first unanswered one ends the search.
+        while calls and not calls[0].is_refused and _is_answered(calls[0]):
+            del calls[0]
+        if calls and calls[0].is_refused:
+            refused = calls.pop(0)
+            call = NumberedCall(refused.number, refused.tries + 1)
+        else:
+            self.counts[subject] = self.counts.get(subject, 0) + 1
+            call = NumberedCall(self.counts[subject])
+        calls.append(call)
+        return call
+
+    def forget(self) -> None:
+        """Never reuse the numbers of the calls made so far, as is necessary after a checkpoint."""
+        self._open.clear()
+
+
+def _is_answered(call: NumberedCall) -> bool:
+    return call.response is not None and call.response.done()
+
+
+@dataclass(slots=True, eq=False)
+class _MethodCall(AutomaticKeys):
+    """One call of a method's attempt. `name` and `key` are set once it has its final key."""
+
+    stamp: bytes
+    subject: str
+    handled: BaseException | None
+    """The exception that the method was handling when it made the call."""
+    name: str = ""
+    key: str = ""
+    response: Response[Any] | None = None
+
+    def scoped(self, key: str, prefix: str) -> str:
+        """Keep a long prefix as a hash, since the store finds a target's keys by their prefix."""
+        if len(prefix + key) <= MAX_KEY_LENGTH:
+            return prefix + key
+        return sha256(prefix.encode("utf-8", "surrogatepass")).hexdigest() + key
+
+    def attach(self, key: IdempotencyKey, operation: Operation) -> Operation:
+        """See `AutomaticKeys`."""
+        self.name, self.key = operation[0], key.key
+        return with_key(operation, key.key, key.ttl_ms, self.stamp)
+
+
+class MethodKeys:
+    """The keys of one attempt at a method. Thread-safe.
+
+    Args:
+        call_id: The method's `call_id`.
+        origin: Its host, and the work that keeps its keys alive.
+        ttl_ms: How long the keys last at least.
+        may_repeat: Whether an earlier attempt may have made calls.
+    """
+
+    def __init__(self, call_id: str, origin: KeyOrigin, ttl_ms: int, may_repeat: bool) -> None:
+        self._prefix = turn_keys.MARK + call_id
+        self._origin = origin.pack()
+        self._ttl_ms = ttl_ms
+        self._flags = turn_keys.MAY_REPEAT if may_repeat else 0
+        self._attempt = os.urandom(8)
+        self._lock = threading.RLock()  # a finalizer may make a call at any moment
+        self._calls: list[_MethodCall] = []  # those with their own keys
+        self._shared: dict[str, _MethodCall] = {}  # the latest of the others, by target
+        self._counts: dict[str, int] = {}
+        self._unsent: dict[str, list[int]] = {}  # the free numbers, by subject
+        self._order = 0
+        self._overwrites = 0
+        self._overwritten: set[str] = set()  # the targets of overwrites without keys
+
+    def key_for(
+        self, target: str, method: str, arguments: object, is_overwrite: bool
+    ) -> IdempotencyKey | None:
+        """Return a call's key, or None for an overwrite that cannot have one. Never raises."""
+        subject = _subject_of(target, method, arguments)
+        handled = sys.exception()
+        flags = self._flags | (0 if handled is None else turn_keys.IS_CLEANUP)
+        with self._lock:
+            self._order += 1
+            count = self._overwrites if is_overwrite else len(self._calls) - self._overwrites
+            # A rerun repeats an overwrite without a key, which undoes later calls that it skips.
+            if subject and count < MAX_KEYS and target not in self._overwritten:
+                self._overwrites += is_overwrite
+                free = self._unsent.get(subject)
+                number = free.pop() if free else self._counts.get(subject, 0) + 1
+                self._counts[subject] = max(number, self._counts.get(subject, 0))
+                call = self._new_call(turn_keys.NO_SALT, flags, subject, handled)
+                self._calls.append(call)
+                id = blake2b(f"{subject} {number}".encode(), digest_size=8).hexdigest()
+            elif is_overwrite:
+                self._overwritten.add(target)
+                return None
+            else:
+                flags |= turn_keys.IS_OVER_LIMIT if subject else turn_keys.IS_INCOMPARABLE
+                # Each of these calls needs its own `call_id`.
+                call = self._shared[target] = self._new_call(os.urandom(16), flags, "", handled)
+                id, number = _SHARED, 0
+
+        def on_sent(response: Response[Any] | None) -> None:
+            call.response = response
+            if response is None and number:
+                self._unsent.setdefault(subject, []).append(number)
+
+        return IdempotencyKey(self._prefix + id, self._ttl_ms, call, on_sent)
+
+    def _new_call(
+        self, salt: bytes, flags: int, subject: str, handled: BaseException | None
+    ) -> _MethodCall:
+        stamp = Stamp(salt, flags, self._order, self._attempt, self._origin)
+        return _MethodCall(stamp.pack(), subject, handled)
+
+    def made(self) -> list[tuple[str, str]]:
+        """Return the object and the key of each call."""
+        return [(call.name, call.key) for call in self._sent()]
+
+    def _sent(self) -> Iterator[_MethodCall]:
+        with self._lock:
+            calls = [*self._calls, *self._shared.values()]
+        return (call for call in calls if call.key)
+
+    def spent(self, slot: int, keeps: bool, result: str) -> list[SpentRow]:
+        """Return the rows for a turn that will not run again. See `KEEP` and `SpentRow.result`."""
+        rows = []
+        for call in self._sent():
+            is_answered = call.response is not None and call.response.done()
+            action = turn_keys.DROP if is_answered else turn_keys.DROP_LATE
+            rows.append(
+                SpentRow(slot, turn_keys.KEEP if keeps else action, call.name, call.key, result)
+            )
+        return rows
+
+    def renewed(self, slot: int, error: BaseException) -> list[SpentRow]:
+        """Return the rows for an attempt that `error` has ended. More attempts may follow."""
+        calls = list(self._sent())
+        causes = {id(each) for each in _chain_of(error)}
+        # An error no longer counts once the call that raised it was repeated, as after a top-up.
+        succeeded: set[str] = set()
+        rows = []
+        for call in reversed(calls):
+            response = call.response
+            if response is None or not response.done():
+                continue
+            if response.error is None:
+                succeeded.add(call.subject)
+            elif call.subject in succeeded and response.error is not error:
+                causes.discard(id(response.error))
+            elif not response.is_refused and response.has_run:
+                rows.append(SpentRow(slot, turn_keys.RESTART, call.name, call.key, ""))
+        cleanups = (call for call in calls if id(call.handled) in causes)
+        return rows + [
+            SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups
+        ]
+
+    def close(self) -> None:
+        """Forget the calls. Their exceptions refer to this object, through the method's frames."""
+        with self._lock:
+            for call in self._sent():
+                call.handled = call.response = None
+            self._calls.clear()
+            self._shared.clear()
+
+
+def _chain_of(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception, those that were being handled when it was raised, and their members."""
+    seen: set[int] = set()
+    pending: list[BaseException | None] = [error]
+    while pending:
+        if (each := pending.pop()) is not None and id(each) not in seen:
+            seen.add(id(each))
+            yield each
+            pending += each.__context__, each.__cause__, *getattr(each, "exceptions", ())
+
+
+def _digest_of(value: object) -> str:
+    own, forms = step_digests("", (value,), {}, by_content=True)
+    return (own if forms is None else forms.portable).hex()
+
+
+_encode: Callable[[object], str] = json.JSONEncoder(sort_keys=True, default=_digest_of).encode
+
+
+def _subject_of(target: str, method: str, arguments: object) -> str:
+    """Return a digest that is the same for equal calls, or "" if the arguments cannot be compared.
+
+    JSON is many times faster than a structural digest. It confuses a few types, such as lists and
+    tuples, but such calls are then merely numbered in one sequence.
+    """
+    for encode in (_encode, _digest_of):
+        try:
+            return blake2b(encode((target, method, arguments)).encode(), digest_size=16).hexdigest()
+        except Exception:  # noqa: BLE001 - reducing a user's value can raise anything
+            pass
+    return ""
+
+
+def call_name(keyed: Keyed) -> str:
+    """Return what identifies a call with this key, for its `call_id`."""
+    if turn_keys.is_turn_key(keyed.key):
+        return keyed.key + keyed.digest[: len(turn_keys.NO_SALT)].hex()
+    return keyed.key + IdempotencyKey.tries_in(keyed.digest)

@@ -1,0 +1,166 @@
+"""The automatic idempotency keys of a method's calls, called *turn keys* (rule "calls once").
+
+A turn key ends with the calling turn's `call_id` and an ID for the call. The keys of one turn for
+one target thus share a prefix. In place of a digest, the key has a `Stamp`, which describes the
+attempt that made the call. `replica.turn_keys` has the rules.
+
+All of this is part of the stored state since `Feature.TURN_KEYS`.
+"""
+
+import json
+import struct
+from typing import Any, Final, NamedTuple
+
+MARK: Final = "\0 turn "
+CALL_DIGITS: Final = 16
+"""The length of the ID for a call."""
+
+RENEWED: Final = "renewed".ljust(CALL_DIGITS)
+"""Replaces the ID for a call in the key that records a target's latest renewal."""
+
+TTL_MS: Final = 120_000
+"""How long a turn key is kept before the store checks whether its turn can still run again."""
+
+MAX_STAMP_BYTES: Final = 16_384
+
+_SUFFIX_LENGTH: Final = len(MARK) + 32 + CALL_DIGITS
+
+# The flags of a `Stamp`. The caller sets these:
+MAY_REPEAT: Final = 1
+"""An earlier attempt may have made the call, so the key must be looked up."""
+IS_CLEANUP: Final = 2
+"""The call was made while an exception was being handled."""
+IS_OVER_LIMIT: Final = 4
+IS_INCOMPARABLE: Final = 8
+IS_SHARED: Final = IS_OVER_LIMIT | IS_INCOMPARABLE
+"""The key stands for all of the turn's calls to the target that cannot have their own."""
+# These describe the stored outcome:
+IS_UNCHANGED: Final = 16
+HAS_FAILED: Final = 32
+IS_SPENT: Final = 64
+"""The turn was committed before its call arrived, so the call's outcome is not needed."""
+
+NO_SALT: Final = bytes(16)
+
+_HEAD: Final = struct.Struct(">16sBI8s")
+_FLAGS: Final = len(NO_SALT)
+
+
+class Stamp(NamedTuple):
+    """The digest of a call with a turn key.
+
+    Attributes:
+        salt: Makes the callee's `call_id` differ from the one that an earlier call had.
+        flags: The constants above.
+        order: The call's position among the attempt's calls.
+        attempt: Identifies the attempt.
+        origin: A packed `KeyOrigin`.
+    """
+
+    salt: bytes
+    flags: int
+    order: int
+    attempt: bytes
+    origin: bytes
+
+    def pack(self) -> bytes:
+        """Return the digest."""
+        return _HEAD.pack(self.salt, self.flags, self.order, self.attempt) + self.origin
+
+    @classmethod
+    def parse(cls, digest: bytes) -> Stamp | None:
+        """Reverse `pack`. Returns None for any other digest, such as an erased key's."""
+        origin = digest[_HEAD.size :]
+        return cls(*_HEAD.unpack_from(digest), origin) if origin.startswith(b'["') else None  # type: ignore[call-arg]
+
+
+class Anchor(NamedTuple):
+    """A call, message or step whose code can run again, and thus keeps keys alive.
+
+    Attributes:
+        kind: `"call"`, `"message"` or `"step"`.
+        name: The ID of the caller or the message, or the step's holder.
+        group: The name of the group that handles the call or message.
+        slot: Its slot.
+        number: Its number in that slot.
+        actor: The encoded key of a message's actor.
+    """
+
+    kind: str
+    name: str
+    group: str = ""
+    slot: int = 0
+    number: int = 0
+    actor: str = ""
+
+
+class KeyOrigin(NamedTuple):
+    """The `host` of `group` that made a call, and the work for which its key is kept."""
+
+    group: str
+    host: str
+    anchors: list[Anchor]
+
+    def pack(self) -> bytes:
+        """Return the bytes for `Stamp.origin`."""
+        return json.dumps(self, separators=(",", ":")).encode()
+
+    @classmethod
+    def parse(cls, packed: bytes) -> KeyOrigin:
+        """Reverse `pack`. A malformed origin has no host and no anchors."""
+        try:
+            group, host, anchors = json.loads(packed)
+            return cls(str(group), str(host), [_anchor(*each) for each in anchors])
+        except TypeError, ValueError, OverflowError, RecursionError:
+            return cls("", "", [])
+
+
+def _anchor(kind: Any, name: Any, group: Any, slot: Any, number: Any, actor: Any) -> Anchor:
+    return Anchor(str(kind), str(name), str(group), int(slot), int(number), str(actor))
+
+
+# The actions of a `SpentRow`.
+DROP: Final = 0
+"""Remove the key, because its turn is committed."""
+DROP_LATE: Final = 1
+"""Remove the key of a call that was not answered yet and may arrive later."""
+KEEP: Final = 2
+"""Let the key expire, because a lost attempt's call may still be on its way."""
+RENEW: Final = 3
+"""If this call changed its target, remove all of the turn's keys for that target."""
+RESTART: Final = 4
+"""Remove the key of a call whose run has failed, so that the next attempt starts another."""
+
+
+class SpentRow(NamedTuple):
+    """A commit row that says what becomes of the turn key `key` of the object `name`.
+
+    `result` is the turn key of the committed turn itself, if its own actor did not change. It
+    counts as a change after all if this call was one.
+    """
+
+    slot: int
+    action: int
+    name: str
+    key: str
+    result: str
+
+
+def is_turn_key(key: str) -> bool:
+    """Return whether an idempotency key is a turn key."""
+    return key.startswith(MARK, -_SUFFIX_LENGTH)
+
+
+def target_in(key: str) -> str:
+    """Return the prefix that a turn key shares with the turn's other keys for its target."""
+    return key[:-CALL_DIGITS]
+
+
+def flags_in(stamp: bytes) -> int:
+    """Return the flags of a packed `Stamp`."""
+    return stamp[_FLAGS]
+
+
+def with_flags(stamp: bytes, flags: int) -> bytes:
+    """Return a packed `Stamp` with more flags."""
+    return b"%b%c%b" % (stamp[:_FLAGS], stamp[_FLAGS] | flags, stamp[_FLAGS + 1 :])
