@@ -103,7 +103,7 @@ class Caller:
     def _rewind(self, step: str) -> None:
         try:
             self._run.retry(from_step=step)
-        except paxos_ray.InvalidArgument, paxos_ray.WrongRunState:
+        except paxos_ray.InvalidArgument:
             self._run.retry(from_step=step, new_keys=True)  # the method undid the step's call
 
 
