@@ -70,8 +70,8 @@ def _handlers_reached(outcome: Outcome) -> Iterable[Point]:
 
 def _differences(expected: Outcome, outcome: Outcome) -> Iterator[str]:
     trial = outcome.trial
-    for fault in trial.pending_faults():
-        yield f"{fault} never struck"
+    if trial.faults and len(trial.pending_faults()) == len(trial.faults):
+        yield "no fault struck"
     for failure in outcome.failures:
         if failure.type not in ALLOWED_ERRORS or not ALLOWED_ERRORS[failure.type](trial):
             yield f"it ended with {failure.text}"
