@@ -111,7 +111,8 @@ def refuse_generator(method: str, function: Callable[..., Any], result: Any) -> 
     if is_generator(inspect.unwrap(function)):
         raise OperationFailed(f"{method} {GENERATOR_ADVICE}")
     # A context manager from `contextlib` keeps its generator in an attribute.
-    for work in (result, *attributes_of(result).values()):
+    parts: list[Any] = [result, *attributes_of(result).values()]
+    for work in parts:
         if type(work) is CoroutineType and inspect.getcoroutinestate(work) == inspect.CORO_CREATED:
             work.close()  # avoids Python's "never awaited" warning
             raise OperationFailed(
