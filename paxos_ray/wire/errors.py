@@ -396,7 +396,8 @@ class NotDeterministic(UserWarning):
     The method uses a clock, random numbers or a remote call, so the citizens' states may diverge.
     The message names each such method and line.
 
-    On a test island, a run also fails with this error if its workflow is nondeterministic.
+    A run also fails with this error if one of its steps changes the actor, or if a test island
+    finds that its workflow is nondeterministic.
     """
 
 

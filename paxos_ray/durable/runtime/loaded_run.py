@@ -160,8 +160,8 @@ class LoadedRun:
     def __init__(self, runner: WorkflowRunner, turn: Turn, start: Entry) -> None:
         self.instance = Instance(runner.states.new_collections())
         self.size = 0
-        self.contents: dict[tuple[str, str], str] = {}
-        """Digests of what steps could reach after the last activation. See `step_changes`."""
+        self.step_watch: Any = None
+        """A `StepWatch`, once the run has had a step that could change its values."""
         self.runner = runner
         self.is_pinned = turn.method in runner.code.pinned or _is_pinned(turn)
         self.guard = runner.code.import_guard() if self.is_pinned else None

@@ -38,7 +38,7 @@ from paxos_ray.durable.runtime.detached.process_waits import (
     refresh,
     targets_of,
 )
-from paxos_ray.durable.runtime.diagnostics.step_changes import WatchedActivations
+from paxos_ray.durable.runtime.diagnostics.watched_activations import WatchedActivations
 from paxos_ray.durable.runtime.import_waits import ImportWaits, untimed
 from paxos_ray.durable.runtime.observability.failure_log import FailureLog
 from paxos_ray.durable.runtime.observability.log_records import add_attributes
@@ -52,7 +52,7 @@ from paxos_ray.durable.runtime.steps.callee_waits import all_targets
 from paxos_ray.durable.runtime.steps.step_runner import StepRunner
 from paxos_ray.durable.runtime.stop_guard import StopGuard
 from paxos_ray.durable.runtime.workers import Lane, Workers
-from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, Entry
+from paxos_ray.durable.workflows.journal import ERROR, FAILED_ATTEMPT, PROGRESS, Entry
 from paxos_ray.durable.workflows.processes import Process
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.handles.watch import follow_events
@@ -391,6 +391,8 @@ class HostService:
             self._detached.follow(attempt)
             return None
         entry = self._steps.run(attempt)
+        if attempt.watch is not None and entry is not None:
+            entry = attempt.watch.checked(attempt, entry)
         if self._guard is not None and entry is not None and entry.kind in _FAILURES:
             is_held = self._guard.hold_step(attempt, entry)
             return None if is_held else entry
@@ -437,6 +439,8 @@ class HostService:
         raise TurnCancelled(f"{turn.method} has ended or was cancelled, and cannot read items")
 
     def _report(self, attempt: Attempt, entry: Entry) -> None:
+        if attempt.watch is not None and entry.kind not in PROGRESS:
+            entry = attempt.watch.checked(attempt, entry)
         if self._guard is not None and entry.kind in _FAILURES and not entry.is_lost:
             is_held = self._guard.hold_step(attempt, entry)
             if is_held:

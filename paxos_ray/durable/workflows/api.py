@@ -139,8 +139,15 @@ def workflow[F: Callable[..., Coroutine[Any, Any, Any]]](
     example by continuing to wait inside a cancelled anyio scope.
 
     Each host monitors its first five runs of each workflow and warns if the method uses the network
-    or starts a process or a Ray task. It also warns if one of the first steps mutates a value that
-    belongs to the method, or if a run starts itself with its own ID, which has no effect.
+    or starts a process or a Ray task. It also warns if a step mutates a small argument or a
+    variable of the method, or if a run starts itself with its own ID, which has no effect.
+
+    If a step changes the actor's stored attributes, the run fails with `NotDeterministic`, and a
+    retry runs that step again with the same idempotency keys. A detached step that changes its copy
+    of `self` raises that error. The check covers containers, NumPy and pandas values, and instances
+    of your own classes. It ignores transient and cached attributes, other libraries' objects, and
+    changes made at the very moment that another branch of the method runs. It reads the state for
+    each step that can reach `self`, so pass only what a step needs if the actor is large.
 
     #### Sleeping
 

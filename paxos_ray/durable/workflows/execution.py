@@ -250,10 +250,6 @@ class Execution:
             waits.append("a timer")
         return ", ".join(waits)
 
-    def describe_open_steps(self) -> str:
-        """Describe the steps that the method is waiting for; see `describe_steps`."""
-        return describe_steps(self._steps.values(), self._undos.waiting)
-
     # -- for the host ---------------------------------------------------------------------------
 
     def begin_replay(self, history: History) -> None:

@@ -35,6 +35,8 @@ class Version:
     PORTABLE_DIGESTS: Final = 5  # the digests of steps and their calls ignore the Python version
     CHOSEN_KEYS: Final = 5  # a retry from a step needs `new_keys` if it would skip calls
 
+    UNCHANGED_ACTORS: Final = 5  # a step that changes its actor fails the run
+
 
 VERSION: Final = 5
 """The version of new journals, from `Feature.PORTABLE_DIGESTS` on.

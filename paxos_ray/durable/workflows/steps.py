@@ -328,6 +328,8 @@ class Attempt:
     task: Any = None
     context: Any = None
     """The attempt's `StepContext`."""
+    watch: Any = None
+    """The watch from `step_changes` that must check the attempt's outcome, if any."""
     span: Any = None
     """An `OpenSpan`, if its run is traced."""
     is_called: bool = False

@@ -15,14 +15,15 @@ from paxos_ray.durable.host.slots import Turn
 from paxos_ray.durable.host.turns.turn_kinds import TurnKind
 from paxos_ray.durable.host.turns.turn_results import Outcome
 from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.runtime.diagnostics.step_changes import (
+from paxos_ray.durable.runtime.diagnostics.snapshots import Role
+from paxos_ray.durable.runtime.diagnostics.step_changes import StepWatch
+from paxos_ray.durable.runtime.diagnostics.watched_activations import (
     WatchedActivations,
-    change_since,
-    shared_contents,
-    stored_attributes,
+    not_deterministic,
 )
 from paxos_ray.durable.runtime.loaded_run import LoadedRun
 from paxos_ray.durable.runtime.runner import Runner
+from paxos_ray.durable.states.state_pickling import attributes_of
 from paxos_ray.durable.workflows.activation.effects import Effects
 from paxos_ray.durable.workflows.activation.reaction import Answer
 from paxos_ray.durable.workflows.execution import Misfit
@@ -36,7 +37,6 @@ from paxos_ray.testing.determinism.diff import difference, digest, view
 from paxos_ray.testing.local.clock_watch import ClockWatch
 from paxos_ray.testing.local.plan import Plan
 from paxos_ray.testing.local.stale_queries import StaleQueries
-from paxos_ray.wire.errors import NotDeterministic
 
 _ADVICE: Final = (
     "Between its steps, a method may only use its arguments, its actor, its context and the "
@@ -83,7 +83,8 @@ class _TracedRun(LoadedRun):
         if (error := main.exception()) is not None:
             return {"the run": f"failed with {type(error).__name__}"}
         ending = {"the run": "completed", "the actor's timers": self.context._timer_orders}
-        attributes = stored_attributes(self, code.transients)
+        stored = attributes_of(self.instance.object).copy().items()
+        attributes = [(f"self.{name}", it) for name, it in stored if name not in code.transients]
         for name, value in (("the result", main.result()), *attributes):
             with suppress(Exception):  # storing it will say why it cannot be pickled
                 ending[name] = code.load_value(code.pack_value(value), code.generation)
@@ -154,18 +155,27 @@ class LocalActivations(WatchedActivations):
                 assert turn.journal is not None
                 if is_retry or turn.journal.version.version not in (0, runner.version):
                     raise  # the actor's state or the code may have changed
-                return self._failed(turn, loaded, _error(turn, f"in a replay, {misfit}. {_ADVICE}"))
+                error = not_deterministic(turn, f"in a replay, {misfit}. {_ADVICE}")
+                return self._failed(turn, loaded, error)
             _run_of(turn).watch = watch
         run = _run_of(turn)
-        transients = runner.code.transients
-        run.mistake = change_since(run, shared_contents(run, transients)) or run.mistake
+        if run.step_watch is not None:
+            run.step_watch.pause()
         with run.watch.watching():
             outcome = Activations._activate(self, turn, runner)  # without the warning
-        run.contents = shared_contents(run, transients)
+        self._watch_steps(turn, outcome)
         return outcome
 
     @override
+    def _new_step_watch(self, turn: Turn, loaded: LoadedRun) -> StepWatch:
+        if not self._plan.replay:
+            return super()._new_step_watch(turn, loaded)
+        # The replay shows whether a change to a variable matters.
+        return StepWatch(loaded.instance.object, [Role.STATE, Role.ARGUMENT], warn=lambda _: None)
+
+    @override
     def _check(self, turn: Turn, loaded: LoadedRun, effects: Effects) -> None:
+        super()._check(turn, loaded, effects)
         if not isinstance(loaded, _TracedRun):
             return
         loaded.rows += effects.entries
@@ -175,7 +185,7 @@ class LocalActivations(WatchedActivations):
             loaded.mistake = loaded.mistake or self._mistake_in_replay(turn, loaded)
             loaded.harmless_findings = findings
         if loaded.mistake:
-            raise _error(turn, loaded.mistake)
+            raise not_deterministic(turn, loaded.mistake)
 
     def _mistake_in_replay(self, turn: Turn, run: _TracedRun) -> str:
         history, ending = History(run.rows), run.ending()
@@ -194,10 +204,6 @@ class LocalActivations(WatchedActivations):
 def _run_of(turn: Turn) -> _TracedRun:
     run: _TracedRun = turn.instance.loaded
     return run
-
-
-def _error(turn: Turn, mistake: str) -> NotDeterministic:
-    return NotDeterministic(f"the workflow {turn.method} is not deterministic: {mistake}")
 
 
 def _differences(run: _TracedRun, ending: dict[str, Any], replay: _TracedRun) -> Iterator[str]:

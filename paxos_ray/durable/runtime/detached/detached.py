@@ -32,6 +32,7 @@ from paxos_ray.durable.data.protocol import ActorName
 from paxos_ray.durable.host.steps.permits import START_S
 from paxos_ray.durable.runtime.detached.attempt_reports import AttemptReports, claim, is_claimed_by
 from paxos_ray.durable.runtime.detached.process_waits import report_waits
+from paxos_ray.durable.runtime.diagnostics.step_changes import CopyWatch
 from paxos_ray.durable.runtime.loaded_run import check_guard
 from paxos_ray.durable.runtime.observability.log_records import add_attributes
 from paxos_ray.durable.runtime.observability.spans import flush_spans
@@ -195,6 +196,7 @@ class AttemptProcess:
     def _call(self, runner: Runner) -> Entry | None:
         """Call the step function and return the result of `StepRunner.run`."""
         self._steps = StepRunner(self._client, runner, self._report, has_own_thread=False)
+        self._attempt.watch = CopyWatch(self._attempt, runner.code.cls)
         # The first report tells the store that an attempt under a limit has started, so send one
         # soon even if the function has nothing to report.
         if self._attempt.step.options.limit:
@@ -221,6 +223,8 @@ class AttemptProcess:
     def _report(self, attempt: Attempt, entry: Entry) -> None:
         """Queue output, a checkpoint or the outcome for `_send_reports`."""
         is_outcome = entry.kind not in (*PROGRESS, STARTED)
+        if is_outcome and attempt.watch is not None:
+            entry = attempt.watch.checked(attempt, entry)
         if is_outcome:  # the host kills the process once it sees the outcome
             flush_spans()
             if entry.kind != RESULT:

@@ -1,153 +1,158 @@
 """Detects steps that mutate their workflow's values, which a replay would miss.
 
-A method is suspended between activations, so any change during that time comes from a step.
+A method is suspended between activations, so any change during that time comes from a step. A run
+whose step changed its actor fails. The step's outcome is never recorded, not even as a late one, so
+a retry runs the step again with the same idempotency keys, as it would after a crash.
 """
 
-import sys
-from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterator
-from contextlib import suppress
-from dataclasses import is_dataclass
-from functools import partial
+import threading
+from collections.abc import Callable, Container, Iterable
 from itertools import islice
 from types import FunctionType
-from typing import Any, Final, override
+from typing import Any, Final
 
-from paxos_ray import real_time
-from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.host.turns.turn_results import Outcome
-from paxos_ray.durable.runtime.activations import Activations
-from paxos_ray.durable.runtime.diagnostics.effect_watch import EffectWatch
-from paxos_ray.durable.runtime.interfaces import WorkflowRunner
-from paxos_ray.durable.runtime.loaded_run import LoadedRun
-from paxos_ray.durable.runtime.runner import Runner
-from paxos_ray.durable.states.state_pickling import attributes_of
-from paxos_ray.durable.workflows.replay.step_identity import digest_of
-from paxos_ray.machines.pickling.user_modules import is_user_module
+from paxos_ray.durable.runtime.diagnostics.snapshots import Place, Role, Snapshot
+from paxos_ray.durable.workflows.diagnostics.step_texts import describe_steps
+from paxos_ray.durable.workflows.journal import (
+    ERROR,
+    FAILED_ATTEMPT,
+    RESULT,
+    Entry,
+    Version,
+    parse_seed,
+)
+from paxos_ray.durable.workflows.steps import Attempt, error_entry
+from paxos_ray.machines.errors import format_error
+from paxos_ray.machines.values.scalar_types import ATOMS
+from paxos_ray.wire.errors import NotDeterministic
 
-_WATCHED_STEPS: Final = 16  # maximum concurrent steps per run, since each activation reads them
-_SAMPLES: Final = 20  # how many activations of each workflow a host samples
-_SLOW_S: Final = 0.02  # sampling stops once a sample takes this long
-
-type Contents = dict[tuple[str, str], str]
-"""Digests of the values that steps can reach, keyed by step key and description."""
+# Watching a call takes a read in each activation. Beyond these limits, it is cheaper to find out
+# once whether the call reaches the actor.
+_MAX_CALLS: Final = 16
+_MAX_CALL_SIZE: Final = 200
 
 
-class WatchedActivations(Activations):
-    """Warns about mutations by each workflow's first steps, and side effects in its method."""
+def may_share(attempt: Attempt) -> bool:
+    """Return whether an attempt's function or arguments could refer to the method's values."""
+    call: Any = attempt.step.call
+    if attempt.is_detached or attempt.step.target.is_remote or type(call) is FunctionType:
+        return False
+    is_global = type(call.func) is FunctionType and "<" not in call.func.__qualname__
+    return not (is_global and ATOMS.issuperset(map(type, (*call.args, *call.keywords.values()))))
 
-    _runner: Runner
 
-    def __init__(
-        self, runner: Runner, runner_of: Callable[[int], Runner], cache_bytes: int
-    ) -> None:
-        super().__init__(runner, runner_of, cache_bytes)
-        self._samples = Counter[str]()
-        self._effect_watches = defaultdict[str, EffectWatch](EffectWatch)
+class StepWatch:
+    """Watches what the running steps of one run can reach. Thread-safe.
 
-    @override
-    def _activate(self, turn: Turn, runner: WorkflowRunner) -> Outcome:
-        if turn.instance is not None and turn.instance.loaded.contents:
-            loaded: LoadedRun = turn.instance.loaded
-            if change := change_since(loaded, self._read(turn, loaded)):
-                text = "is not deterministic: {}"
-                self._runner.report_mistake(turn.actor.key, turn.run_id, text, change)
-            loaded.contents = {}
-        watch = self._effect_watches[turn.method]
-        run = turn.actor.key, turn.run_id
-        is_watched = watch.events_left > 0 and (watch.runs_left > 0 or run in watch.runs)
-        if is_watched and sys.getprofile() is None:  # a thread can have only one profiler
-            with watch.watching(run, self._runner.package) as findings:
-                outcome = super()._activate(turn, runner)
-            for finding in findings:
-                # Include the method name so that another workflow's warning cannot suppress this
-                # one.
-                text = f"has an effect outside the steps of {turn.method}: {{}}"
-                self._runner.report_mistake(*run, text, finding)
-        else:
-            outcome = super()._activate(turn, runner)
-        if self._samples[turn.method] < _SAMPLES and turn.instance is not None:
-            loaded = turn.instance.loaded
-            if loaded.execution.attempts.under_way:
-                self._samples[turn.method] += 1
-                loaded.contents = self._read(turn, loaded)
+    Args:
+        forbidden: The roles of the objects that a step must not change.
+        warn: Called with a description of any other change.
+    """
+
+    def __init__(self, actor: Any, forbidden: Container[Role], warn: Callable[[str], None]) -> None:
+        self._actor = actor
+        self._forbidden = forbidden
+        self._warn = warn
+        self._lock = threading.Lock()
+        self._by_call: dict[Attempt, None] = {}  # their functions and arguments are watched
+        self._by_state: dict[Attempt, None] = {}  # the whole actor is watched for them
+        self._snapshots: list[Snapshot] = []
+        self.mistake = ""
+        """Why the run must fail, if it must."""
+
+    def pause(self) -> None:
+        """Look for changes, and stop watching because the method is about to run."""
+        with self._lock:
+            self._check()
+            self._snapshots = []
+
+    def resume(self, new: list[Attempt]) -> None:
+        """Watch again after an activation, which starts the `new` attempts."""
+        with self._lock:
+            for attempt in [*self._by_call, *islice(self._by_state, _MAX_CALLS)]:
+                if attempt.is_over and not attempt.is_called:  # it may never report its end
+                    self._forget(attempt)
+            calls = list(map(self._read_call, self._by_call))
+            state = None
+            for attempt in new:
+                call = self._read_call(attempt)
+                is_cheap = call.size <= _MAX_CALL_SIZE or Role.ARGUMENT in self._forbidden
+                may_reach = bool(call.actors) or call.has_array
+                if is_cheap and len(calls) < _MAX_CALLS:
+                    calls.append(call)
+                    self._by_call[attempt] = None
+                    attempt.watch = self
+                elif not may_reach:
+                    state = state or self._read_actor()
+                    may_reach = not state.places.keys().isdisjoint(call.places)
+                if may_reach:
+                    self._by_state[attempt] = None
+                    attempt.watch = self
+            self._snapshots = [state or self._read_actor(), *calls] if self._by_state else calls
+
+    def checked(self, attempt: Attempt, outcome: Entry) -> Entry:
+        """Stop watching an attempt. Returns its outcome, or a failure if the run must fail."""
+        with self._lock:
+            self._check()
+            self._forget(attempt)
+        if self.mistake and outcome.kind in (RESULT, ERROR, FAILED_ATTEMPT):
+            error = format_error(NotDeterministic(self.mistake))
+            return Entry(FAILED_ATTEMPT, outcome.name, error=error, time_ms=outcome.time_ms)
         return outcome
 
-    def _read(self, turn: Turn, loaded: LoadedRun) -> Contents:
-        began = real_time.monotonic()
-        contents = {}
-        with suppress(Exception):  # a warning must not pause a run
-            contents = shared_contents(loaded, loaded.runner.code.transients, with_closures=True)
-        if real_time.monotonic() - began > _SLOW_S:
-            self._samples[turn.method] = _SAMPLES
-        return contents
+    def _check(self) -> None:
+        if self.mistake or not (self._by_call or self._by_state):
+            return
+        changes = [change for snapshot in self._snapshots for change in snapshot.changes()]
+        if not changes:
+            return
+        state = self._read_actor().places
+        places = [it if it.role is Role.STATE else state.get(id, it) for id, it in changes]
+        suspects = self._by_call | self._by_state
+        if place := next((each for each in places if each.role in self._forbidden), None):
+            self.mistake = _describe(place, suspects)
+        elif place := next((each for each in places if each.name), None):
+            self._warn(_describe(place, suspects))
+
+    def _forget(self, attempt: Attempt) -> None:
+        self._by_call.pop(attempt, None)
+        self._by_state.pop(attempt, None)
+        attempt.watch = None
+
+    def _read_call(self, attempt: Attempt) -> Snapshot:
+        snapshot = Snapshot(type(self._actor))
+        snapshot.add_call(attempt.step.call, attempt.method)
+        return snapshot
+
+    def _read_actor(self) -> Snapshot:
+        snapshot = Snapshot(type(self._actor))
+        snapshot.add_actor(self._actor)
+        return snapshot
 
 
-def shared_contents(
-    run: LoadedRun, transients: Container[str], with_closures: bool = False
-) -> Contents:
-    """Return digests of the values that a run's steps can reach between activations.
+class CopyWatch:
+    """Watches the copy of its actor that a detached attempt has in its own process."""
 
-    The result is empty if the values cannot be read.
-    """
-    steps = list(islice(run.execution.open_steps, _WATCHED_STEPS))
-    attributes = stored_attributes(run, transients) if steps else ()
-    values = {("", name): value for name, value in attributes}
-    for step in steps:
-        if isinstance(call := step.call, partial):
-            values[step.key, f"an argument of {step.target.name}"] = call.args, call.keywords
-            for name, value in _closure_of(call.func) if with_closures else ():
-                values[step.key, f"the variable `{name}`"] = value
-    with suppress(Exception):  # a value is too deep, is being mutated, or is an expired row
-        actor = id(run.instance.object)
-        return {name: digest_of(_data(value, {actor})) for name, value in values.items()}
-    return {}
+    def __init__(self, attempt: Attempt, actor_class: type) -> None:
+        self._state = Snapshot(actor_class)
+        version, _ = parse_seed(attempt.step.seed)
+        if version >= Version.UNCHANGED_ACTORS:
+            call = Snapshot(actor_class)
+            call.add_call(attempt.step.call, attempt.method)
+            for actor in call.actors:
+                self._state.add_actor(actor)
 
-
-def change_since(run: LoadedRun, after: Contents) -> str:
-    """Describe how `after` differs from `run.contents`, or return an empty string."""
-    before = run.contents
-    for key, what in before | after if before and after else ():
-        if before.get((key, what)) != after.get((key, what)):
-            return (
-                f"{what} was changed during {run.execution.describe_open_steps()}, which a "
-                "replay does not run. Let the step return the value, and store it in the method"
-            )
-    return ""
+    def checked(self, attempt: Attempt, outcome: Entry) -> Entry:
+        """Return the attempt's outcome, or an error if it succeeded by changing the copy."""
+        for _, place in self._state.changes() if outcome.kind == RESULT else ():
+            error = NotDeterministic(_describe(place, [attempt]))
+            return error_entry(attempt.step, error, is_final=True)
+        return outcome
 
 
-def stored_attributes(run: LoadedRun, transients: Container[str]) -> Iterator[tuple[str, Any]]:
-    """Yield a description and the value of each stored attribute of a run's actor."""
-    for name, value in attributes_of(run.instance.object).copy().items():
-        if name not in transients:
-            yield f"self.{name}", value
-
-
-def _closure_of(function: Callable[..., Any]) -> Iterator[tuple[str, Any]]:
-    """Yield an inner function's closure variables.
-
-    A decorator's variables, such as its cache, are allowed to change.
-    """
-    if isinstance(function, FunctionType) and "<locals>" in function.__qualname__:
-        cells = function.__closure__ or ()
-        for name, cell in zip(function.__code__.co_freevars, cells, strict=True):
-            with suppress(ValueError):  # the variable is not bound yet
-                yield name, cell.cell_contents
-
-
-def _data(value: Any, seen: set[int]) -> Any:
-    """Convert a value for `digest_of`, expanding user dataclasses into their fields.
-
-    Other objects, such as clients, are allowed to change.
-    """
-    is_record = is_dataclass(type(value)) and is_user_module(type(value).__module__)
-    if not (is_record or isinstance(value, list | tuple | dict)):
-        return None if callable(value) else value
-    if id(value) in seen:
-        return None
-    seen.add(id(value))
-    if is_record:
-        return [_data(getattr(value, name, None), seen) for name in value.__dataclass_fields__]
-    if isinstance(value, dict):
-        return {key: _data(part, seen) for key, part in value.items()}
-    return [_data(part, seen) for part in value]
+def _describe(place: Place, suspects: Iterable[Attempt]) -> str:
+    steps = describe_steps([attempt.step for attempt in suspects], ())
+    return (
+        f"{place.name} was changed during {steps}, which a replay does not run. Let the step "
+        "return the value, and store it in the method"
+    )

@@ -2,12 +2,10 @@
 
 import gc
 import re
-from math import inf
 
 import pytest
 
 from paxos_ray import testing
-from paxos_ray.durable.runtime.diagnostics import step_changes
 from tests.durable import outside
 from tests.durable.runs import reaches, send_during_step
 from tests.support.soon import SOON_S, until
@@ -126,16 +124,12 @@ class TestOnAHostThatDoesNotReplay:
     @pytest.mark.parametrize(
         ("change", "changed"),
         [
-            ("setattr(self, 'paid', True)", "self.paid"),
             ("given.append(1)", "an argument of work"),
             ("found.append(1)", "the variable `found`"),
             ("[*given, *found]", None),
         ],
     )
-    def test_a_step_that_changes_a_value_of_its_method_warns(
-        self, start, caplog, monkeypatch, change, changed
-    ):
-        monkeypatch.setattr(step_changes, "_SLOW_S", inf)
+    def test_a_step_that_changes_a_value_of_its_method_warns(self, start, caplog, change, changed):
         run = start(f"""
             found = []
             def work(given): {change}
