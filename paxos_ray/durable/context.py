@@ -10,9 +10,17 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 from zoneinfo import ZoneInfo
 
+from paxos_ray.client.client import Client
 from paxos_ray.client.home import IslandId
+from paxos_ray.client.lending import lend, take_back
 from paxos_ray.client.response import Response
-from paxos_ray.durable.calling.context_base import CallingContext, context_id, id_of_call
+from paxos_ray.durable.calling.call_keys import MethodKeys, call_name
+from paxos_ray.durable.calling.context_base import (
+    CallingContext,
+    CallingStep,
+    context_id,
+    id_of_call,
+)
 from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.data.cron import Cron, drifts
 from paxos_ray.durable.data.effects import Outgoing, TimerOrder
@@ -36,6 +44,7 @@ from paxos_ray.machines.actors.schema.signal_rows import (
 )
 from paxos_ray.machines.classes.call_shapes import is_generator
 from paxos_ray.machines.classes.decorators import failure_handler, is_concurrent
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import (
     InvalidArguments,
     NestedCall,
@@ -101,6 +110,12 @@ class ActorGroup(Protocol):
     def pack_arguments(self, method: str, args: tuple[Any, ...]) -> bytes:
         """Pickle a timer's arguments."""
 
+    def keys_for(self, invocation: Invocation, call_id: str) -> MethodKeys | None:
+        """Create the keys for a method's calls. Returns None for any other invocation.
+
+        Raises `TurnCancelled` if the method was cancelled and may run again.
+        """
+
     def warn(self, text: str) -> None:
         """Log a warning once per host. Never raises.
 
@@ -147,7 +162,7 @@ class ActorContext(CallingContext):
 
     __slots__ = (
         *("_bytes", "_calls", "_full_store", "_group", "_ids", "_invocation", "_lock", "_now"),
-        *("_application", "_grants", "_waits", "_why_closed"),
+        *("_application", "_grants", "_is_over", "_keys", "_lent", "_waits", "_why_closed"),
         *("_deletes_actor", "_sent_messages", "_timer_orders", "_equal_schedules"),
     )
 
@@ -160,6 +175,9 @@ class ActorContext(CallingContext):
         self._full_store: str | None = None  # the store that rejected a message
         self._lock = threading.RLock()  # a finalizer may send a message at any moment
         self._now: datetime | None = None
+        self._is_over = False  # whether the method or step has ended
+        self._keys: MethodKeys | None = None
+        self._lent: HostIsland | None = None  # see `client.lending`
         self._calls: dict[Response[Any], ActorName | None] = {}
         self._waits: dict[Future[Any], ActorName] = {}
         self._grants: dict[str, tuple[GrantingHandle, int]] = {}  # the last token, by name
@@ -203,7 +221,7 @@ class ActorContext(CallingContext):
         as the idempotency key for side effects outside the island.
         """
         keyed = self._invocation.keyed
-        name = self._invocation.id if keyed is None else f"{self._group.id} {keyed.key}"
+        name = self._invocation.id if keyed is None else f"{self._group.id} {call_name(keyed)}"
         return context_id(name)
 
     @property
@@ -241,12 +259,16 @@ class ActorContext(CallingContext):
     @property
     def island(self) -> HostIsland:
         """The actor's island. Use it to get handles for objects and other actors."""
-        return self._group.island
+        island = self._group.island
+        with self._lock:
+            if self._lent is None and self._lends and current_context.get() is self:
+                self._lent = type(island)(lend(island._client))  # noqa: SLF001 - same package
+        return self._lent or island
 
     @property
     def actors(self) -> Actors[Any]:
         """This actor's group. Use `context().actors[key]` to reach another actor in it."""
-        return self._group.island.actors(self._group.name)
+        return self.island.actors(self._group.name)
 
     def delete(self) -> None:
         """Delete this actor and its timers when the method returns.
@@ -452,6 +474,29 @@ class ActorContext(CallingContext):
                 self._check_capacity(message, full)
             self._count(message.size)
             self._sent_messages.append(Outgoing(message.operation, message.delay_ms, message.size))
+
+    def _keys_on(self, client: Client) -> MethodKeys | None:
+        """Return the keys for the method's calls through a client, if they can have any."""
+        invocation = self._invocation
+        if self._why_closed or not self._group.is_own[client.island_id]:
+            return None
+        with self._lock:
+            if self._keys is not None and not invocation.is_cancelled:
+                return self._keys
+            keys = self._group.keys_for(invocation, self.call_id)
+            self._keys = keys or self._keys
+        return keys
+
+    @property
+    def _lends(self) -> bool:
+        """Whether the handles from `island` act for this context in other threads."""
+        return (type(self) is ActorContext or isinstance(self, CallingStep)) and not self._is_over
+
+    def _take_back(self) -> None:
+        """Make the handles from `island` ordinary ones, because the method or step has ended."""
+        self._is_over = True
+        if self._lent is not None:
+            take_back(self._lent._client)  # noqa: SLF001 - same package
 
     def _id_for(self, call: Call) -> str:
         return self._new_id(digest_of(call))

@@ -12,6 +12,7 @@ from paxos_ray.client.response import Response
 from paxos_ray.client.steps import current_step as current_step
 from paxos_ray.machines import Operation
 from paxos_ray.machines.actors.schema.holders import holder_in, with_holder
+from paxos_ray.machines.actors.schema.turn_keys import WAITS
 from paxos_ray.machines.classes.call_digest import Parameters, call_digest, describe_parameters
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.errors import InvalidArguments, format_error
@@ -245,9 +246,11 @@ class MethodWithKey[**P, R](partial[R]):
             key = None
             if (step := current_step.get()) is not None:
                 key = step._key_for_call(client.island_id, (self, args, kwargs))
-            elif (keys := method_keys(client)) is not None:
-                target = repr(handle._identifiers())  # noqa: SLF001 - same package
-                key = keys.key_for(target, self.func.__name__, (args, kwargs), is_overwrite=False)
+            # Of the others, a large map's calls get their keys further down. A queue's `call` has
+            # none, because its result would stay in the queue and use up its space.
+            elif self.func.__qualname__.startswith("Queue.put") and (keys := method_keys(client)):
+                target = handle.offer._target  # noqa: SLF001 - same package
+                key = keys.key_for(target, "put", (args, kwargs), False, WAITS)
             if key is None:
                 return super().__call__(*args, **kwargs)
             return _call_with(self, key, *args, **kwargs)

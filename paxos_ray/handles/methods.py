@@ -290,6 +290,11 @@ class Method[T](Identified):
         )
         return key
 
+    @property
+    def _target(self) -> str:
+        """The object or actor that this method belongs to."""
+        return f"{self._callee().actor} {self._object}"
+
     def _method_key(self, operation: Operation, call: object) -> IdempotencyKey | None:
         """Return an automatic key if the caller is a method, which may run again."""
         _, method, arguments = operation
@@ -300,9 +305,8 @@ class Method[T](Identified):
                 return None
         except PaxosError:  # if reading the class fails, so does the call
             return None
-        target = f"{self._callee().actor} {self._object}"
         is_overwrite = not is_unsafe_to_repeat(method)
-        key: IdempotencyKey | None = keys.key_for(target, method, call, is_overwrite)
+        key: IdempotencyKey | None = keys.key_for(self._target, method, call, is_overwrite)
         return key
 
     def _keyed_call(

@@ -384,6 +384,11 @@ class Context:
         self._draws = None
         self._drop_events()
 
+    @property
+    def _event_count(self) -> int:
+        """How many events the entry has published so far."""
+        return len(self._events)
+
     def _drop_events(self) -> None:
         events, index = self._events, self.index
         while events and events[-1].index == index and events[-1].position == self.position:

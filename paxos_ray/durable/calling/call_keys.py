@@ -9,7 +9,7 @@ import json
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b, sha256
 from typing import Any, Final
@@ -125,7 +125,9 @@ class MethodKeys:
         self._prefix = turn_keys.MARK + call_id
         self._origin = origin.pack()
         self._ttl_ms = ttl_ms
-        self._flags = turn_keys.MAY_REPEAT if may_repeat else 0
+        self.may_repeat = may_repeat
+        self.undone: Sequence[tuple[str, str]] = ()
+        """The earlier attempts' cleanups that have made this attempt fail."""
         self._attempt = os.urandom(8)
         self._lock = threading.RLock()  # a finalizer may make a call at any moment
         self._calls: list[_MethodCall] = []  # those with their own keys
@@ -134,20 +136,27 @@ class MethodKeys:
         self._unsent: dict[str, list[int]] = {}  # the free numbers, by subject
         self._order = 0
         self._overwrites = 0
-        self._overwritten: set[str] = set()  # the targets of overwrites without keys
+        self._overwritten: set[str] = set()  # the targets of overwrites
+        self._without_keys: set[str] = set()  # those of overwrites that had no key
 
     def key_for(
-        self, target: str, method: str, arguments: object, is_overwrite: bool
+        self, target: str, method: str, arguments: object, is_overwrite: bool, flags: int = 0
     ) -> IdempotencyKey | None:
         """Return a call's key, or None for an overwrite that cannot have one. Never raises."""
         subject = _subject_of(target, method, arguments)
         handled = sys.exception()
-        flags = self._flags | (0 if handled is None else turn_keys.IS_CLEANUP)
+        flags |= turn_keys.MAY_REPEAT if self.may_repeat else 0
+        flags |= 0 if handled is None else turn_keys.IS_CLEANUP
         with self._lock:
             self._order += 1
+            if is_overwrite:
+                flags |= turn_keys.IS_OVERWRITE
+                self._overwritten.add(target)
+            elif target in self._overwritten:
+                flags |= turn_keys.FOLLOWS_OVERWRITE
             count = self._overwrites if is_overwrite else len(self._calls) - self._overwrites
             # A rerun repeats an overwrite without a key, which undoes later calls that it skips.
-            if subject and count < MAX_KEYS and target not in self._overwritten:
+            if subject and count < MAX_KEYS and target not in self._without_keys:
                 self._overwrites += is_overwrite
                 free = self._unsent.get(subject)
                 number = free.pop() if free else self._counts.get(subject, 0) + 1
@@ -156,7 +165,7 @@ class MethodKeys:
                 self._calls.append(call)
                 id = blake2b(f"{subject} {number}".encode(), digest_size=8).hexdigest()
             elif is_overwrite:
-                self._overwritten.add(target)
+                self._without_keys.add(target)
                 return None
             else:
                 flags |= turn_keys.IS_OVER_LIMIT if subject else turn_keys.IS_INCOMPARABLE
@@ -214,10 +223,9 @@ class MethodKeys:
                 causes.discard(id(response.error))
             elif not response.is_refused and response.has_run:
                 rows.append(SpentRow(slot, turn_keys.RESTART, call.name, call.key, ""))
-        cleanups = (call for call in calls if id(call.handled) in causes)
-        return rows + [
-            SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups
-        ]
+        cleanups = [(call.name, call.key) for call in calls if id(call.handled) in causes]
+        cleanups += self.undone
+        return rows + [SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key in cleanups]
 
     def close(self) -> None:
         """Forget the calls. Their exceptions refer to this object, through the method's frames."""

@@ -15,6 +15,7 @@ from paxos_ray.durable.host.hosted_code import HostedCode
 from paxos_ray.durable.host.runs.runs import Runs
 from paxos_ray.durable.host.slots import ActiveRun, Actor, Turn
 from paxos_ray.durable.host.store_client import StoreClient
+from paxos_ray.durable.host.turn_key_checks import TurnKeyChecks
 from paxos_ray.durable.host.turns.failures import failure
 from paxos_ray.durable.host.turns.outcomes import unpack_timers
 from paxos_ray.durable.host.turns.turn_control import TurnControl
@@ -29,7 +30,8 @@ from paxos_ray.machines.actors.schema.answers import (
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE
 from paxos_ray.machines.actors.schema.rows import checksum_of, fields_of
-from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased
+from paxos_ray.machines.actors.schema.turn_keys import NO_SALT, TurnKeyAnswer, is_turn_key
+from paxos_ray.machines.errors import IdempotencyConflict, TooManyKeys, actor_erased, from_reply
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.operations import is_same_call
 from paxos_ray.machines.replica.idempotency import no_room_in_quota, result_gone
@@ -50,6 +52,7 @@ class ActorReads:
         self._store = store
         self._runs = runs
         self._level = code.level
+        self._turn_keys = TurnKeyChecks()
 
     def load_state(self, actor: Actor, is_urgent: bool, first: Turn | None = None) -> None:
         """Read an actor's state, first waiting for cache space unless `is_urgent` is true.
@@ -130,16 +133,37 @@ class ActorReads:
         If so, the turn returns that call's reply instead of running.
         """
         actor = turn.actor
+        now = self._turns.now
+        if not is_turn_key(keyed.key):
+            then = partial(self._on_key, turn, keyed)
+            read = partial(self._store.load_result, actor.slot, keyed.key, then)
+        elif self._turn_keys.is_new(turn, keyed, now):
+            turn.key_checked = True
+            return
+        else:
+            on_answer = partial(self._on_turn_key, turn, keyed, now)
+            read = partial(self._store.load_turn_key, actor.slot, keyed, on_answer)
         actor.begin_wait(Wait.IDEMPOTENCY_KEY)
-        then = partial(self._on_key, turn, keyed)
-        read = partial(self._store.load_result, actor.slot, keyed.key, then)
         actor.after_commits(read)  # an earlier turn may have the same key
 
+    def _on_turn_key(
+        self, turn: Turn, keyed: Keyed, asked_at: float, answer: TurnKeyAnswer
+    ) -> None:
+        if answer.error is not None:
+            self._end_lookup(turn, failure(from_reply(answer.error)))
+            return
+        self._turn_keys.trust(keyed, asked_at)
+        if answer.salt != NO_SALT and keyed.digest.startswith(NO_SALT):
+            turn.keyed = keyed._replace(digest=answer.salt + keyed.digest.removeprefix(NO_SALT))
+        self._end_lookup(turn, Outcome(answer.reply) if answer.reply else None)
+
     def _on_key(self, turn: Turn, keyed: Keyed, answer: StoredResult | bool | None) -> None:
+        self._end_lookup(turn, _outcome_for_key(keyed, answer))
+
+    def _end_lookup(self, turn: Turn, outcome: Outcome | None) -> None:
         actor = turn.actor
         actor.end_wait(Wait.IDEMPOTENCY_KEY)
-        turn.key_checked = True
-        outcome = _outcome_for_key(keyed, answer)
+        turn.key_checked = turn.may_have_run = True
         # If the turn was cancelled during the read, it already has an outcome.
         if outcome is not None and turn in actor.queue:
             actor.queue.remove(turn)

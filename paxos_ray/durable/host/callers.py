@@ -141,6 +141,9 @@ class Callers:
         # commit only if it frees a lot of space or no reply is expected.
         if freed_bytes >= CONFIRM_BYTES or not part.calls:
             self._marks_to_store[stream] = None
+        # A caller sends a new owner all of its open calls, perhaps after an older request.
+        if part.calls and (not stream.last_resent or part.calls[0].number <= stream.last_resent):
+            stream.last_resent = max(stream.last_resent, part.calls[-1].number)
         for call in part.calls:
             if call.number >= stream.next:
                 stream.arrived[call.number] = call

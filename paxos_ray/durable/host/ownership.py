@@ -107,6 +107,7 @@ class Ownership:
                 suspicious_until=claim.suspicious_until,
                 starts=dict(claim.starts),
                 last_at_crash=claim.last_at_crash,
+                last_at_claim=claim.last_message,
             )
             self._slots[slot.index] = slot
             self._mail.read_until(slot, claim.last_message)

@@ -23,18 +23,21 @@ from typing import Any
 from paxos_ray.client.client import Client
 from paxos_ray.client.home import HomeClientScope, IslandId, OwnIslands
 from paxos_ray.client.repeats import Repeat, repeats
+from paxos_ray.durable.calling.call_keys import MethodKeys
 from paxos_ray.durable.calling.large_values import with_patience
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.collections.owner import current_collections
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.equal_schedules import StoredSchedules
+from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Cause, Outcome
 from paxos_ray.durable.island_actors import HostIsland
+from paxos_ray.durable.runtime import method_calls
 from paxos_ray.durable.runtime.diagnostics.misuse import (
     check_arguments,
     encode_raised,
@@ -64,6 +67,7 @@ from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import Store, query_of
 from paxos_ray.machines.actors.schema.item_rows import ItemsPage, PageRequest
 from paxos_ray.machines.actors.schema.rows import CREATIONS
+from paxos_ray.machines.actors.schema.turn_keys import is_turn_key
 from paxos_ray.machines.classes.results import failure_of, raised
 from paxos_ray.machines.classes.running_method import outside_workflow
 from paxos_ray.machines.context import current_context, runs_durable_actors
@@ -78,6 +82,7 @@ from paxos_ray.machines.errors import (
     UnknownMethod,
     format_error,
 )
+from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import LimitedBuffer, pack
 from paxos_ray.machines.pickling.changed_classes import receiver
 from paxos_ray.machines.pickling.converted import reduce_converted
@@ -133,6 +138,8 @@ class Runner:
         self.id = deployment["id"]
         self.version = deployment["version"]
         self.max_waiting = deployment["max_waiting"]
+        self.host = ""
+        """The ID of the host, or empty if the turns are not committed."""
         self.now_ms = client.link.hosts.now_ms
 
         self._notices = notices(client, name, self.version)
@@ -173,6 +180,19 @@ class Runner:
         """Log a warning unless this host has already logged it."""
         self._notices.warn(text)
 
+    def keys_for(self, invocation: Invocation, call_id: str) -> MethodKeys | None:
+        """See `ActorGroup.keys_for`."""
+        if not (self.host and isinstance(invocation, Turn)):
+            return None
+        if self._client.level < Feature.TURN_KEYS:
+            return None
+        if invocation.kind is TurnKind.ACTIVATION or invocation.method in self.code.queries:
+            return None
+        if invocation.is_cancelled:
+            method_calls.check_last_attempt(invocation)
+            return None
+        return method_calls.keys_of(invocation, call_id, self.name, self.host)
+
     def run(self, turn: Turn) -> Outcome:
         """Run a turn.
 
@@ -197,7 +217,7 @@ class Runner:
         receiver_token = receiver.set(self.code.answers)
         if DJANGO in sys.modules:
             close_old_connections()
-        cause: BaseException | None
+        cause: BaseException | None = None
         try:
             return self._call_method(turn, instance, context)
         except _UserError as wrapper:
@@ -210,8 +230,11 @@ class Runner:
             cause = _as_machine_error(error)
             return self._failed(turn, cause, encode_error(cause), format_error(cause))
         finally:
-            cause = None  # its traceback references this frame and the method's variables
             context._close()  # noqa: SLF001 - internal API
+            context._is_over = True  # noqa: SLF001 - internal API
+            if context._lent or context._keys:  # noqa: SLF001 - internal API
+                method_calls.finish(turn, context, cause)
+            cause = None  # its traceback references this frame and the method's variables
             current_context.reset(context_token)
             current_collections.reset(collections_token)
             receiver.reset(receiver_token)
@@ -334,8 +357,11 @@ class Runner:
             if not turn.is_retry:
                 check_arguments(function, args, kwargs)
             function = _nothing
+        as_loaded = None
         if instance.object is None:
             self.load(turn, instance)
+            if turn.keyed is not None and function is not _nothing and is_turn_key(turn.keyed.key):
+                as_loaded = self.states.fingerprint(instance)  # not always the stored pickle
         before_query = None
         if method in code.queries and not only_loads:
             context._why_closed = f"{method} is a query"
@@ -356,11 +382,15 @@ class Runner:
             raise _UserError(error) from None
         if type(result) not in ATOMS:
             refuse_generator(method, function, result)
+        if (keys := context._keys) and keys.may_repeat:  # noqa: SLF001 - internal API
+            method_calls.check_cleanups(self._client, self.name, turn, keys)
         has_reply = result is not None and turn.kind in CALLS
         reply = self.pack_result(result) if has_reply else NO_RESULT
         if context._deletes_actor:
             turn.instance = None
             return Outcome(reply, state=b"", messages=context._sent_messages)
+        if as_loaded is not None:
+            turn.is_unchanged = self.states.fingerprint(instance) == as_loaded
         return self.states.outcome(turn, instance, context, reply, before_query)
 
     def _load_for_timer(self, turn: Turn, instance: Instance, context: ActorContext) -> bool:
@@ -458,6 +488,8 @@ def _retry_for(error: BaseException, context: ActorContext) -> bool | None:
     is_final = BaseExceptionGroup("", [error]).subgroup((DoNotRetry, TooLarge)) is not None
     # A client that belongs to another event loop may well have sent its request before it failed.
     if is_final or is_from_foreign_loop(error):
+        return False
+    if (keys := context._keys) and keys.undone:  # noqa: SLF001 - internal API
         return False
     if isinstance(error, IslandFull):
         return True

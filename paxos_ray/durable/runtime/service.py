@@ -121,6 +121,7 @@ class HostService:
         add_attributes()
         self._client = client
         self._name = name
+        self._id = id
         self._version = deployment["version"]
         # One method's call may have to wait for another method's call, which also needs capacity.
         client.flow_control.close()
@@ -341,7 +342,9 @@ class HostService:
 
     def _runner_for(self, deployment: Deployed) -> Runner:
         callbacks = self.full, self._on_failed_migration, self._read_items
-        return Runner(self._client, self._name, deployment, *callbacks)
+        runner = Runner(self._client, self._name, deployment, *callbacks)
+        runner.host = self._id
+        return runner
 
     def _hosted_code(self) -> HostedCode:
         functions = self._runner.functions

@@ -15,6 +15,7 @@
    If its time to live exceeds an hour, it is stored in both places.
 7. An erased actor's key keeps its expiration time but loses its digest and result. A later call
    with that key fails with `ActorErased`.
+8. The automatic keys of methods are stored here too, but follow the rules in `turn_keys`.
 
 The operation is `(object, KEYED, (key, ttl_ms, digest, method, *arguments))`.
 """
@@ -97,7 +98,10 @@ class _Result(NamedTuple):
 class IdempotencyKeys:
     """The stored keys of all objects, kept in a state file if `place` is given."""
 
-    __slots__ = ("_calls", "_results", "holdings", "is_island_stored", "next_expiry", "retired")
+    __slots__ = (
+        *("_calls", "_results", "extension_ms", "holdings", "is_island_stored", "next_expiry"),
+        "retired",
+    )
 
     def __init__(self, place: TablePlace | None = None) -> None:
         def at(name: str) -> TablePlace | None:
@@ -111,6 +115,8 @@ class IdempotencyKeys:
         self._results: Table[tuple[int, str, str], _Result] = Table(
             _Result, size=lambda name: name[0] == _RETAINED, opaque=True, place=at("results")
         )
+        self.extension_ms: Callable[[str, bytes], int] = lambda key, digest: 0
+        """See `TurnKeys.extension_ms`."""
         self.holdings = Holdings()
         """The keys of steps, by holder, object and key. They are not part of `snapshot`."""
         self.retired = RetiredKeys(at("successors"))
@@ -182,15 +188,10 @@ class IdempotencyKeys:
         elif not context.may_grow:
             return _error(no_room_in_quota())
         reply = apply(without_key(operation))
-        if reply.status is RESULT:
-            result_digest, packed, size = reply.value
-            reply = Reply(RESULT, (result_digest, packed))
-        elif reply.status is OK:
-            encoded, packed = canonical(reply.value), pickle.dumps(reply.value, protocol=5)
-            result_digest, size = blake2b(encoded, digest_size=16).digest(), len(encoded)
-        else:
+        if reply.status is not RESULT and reply.status is not OK:
             return reply
-        self._add(name, key, (stamp + ttl_ms, digest, result_digest, size), packed)
+        reply, result_digest, size, packed = storable(reply)
+        self.add(name, key, (stamp + ttl_ms, digest, result_digest, size), packed)
         if store is not None and is_hashed(key):
             self._add_alias(store, operation, key, stamp + ttl_ms, context)
         return reply
@@ -253,7 +254,21 @@ class IdempotencyKeys:
         self.drop(name, key)
         result_digest = blake2b(result, digest_size=16).digest()
         packed = pickle.dumps(result, protocol=5)
-        self._add(name, key, (until, digest, result_digest, len(result)), packed)
+        self.add(name, key, (until, digest, result_digest, len(result)), packed)
+
+    def digest(self, name: str, key: str) -> bytes:
+        """Return the digest of a key's call, or empty bytes if the key is not stored."""
+        call = self._find(name, key)
+        return b"" if call is None else call.digest
+
+    def set_digest(self, name: str, key: str, digest: bytes) -> None:
+        """Replace the digest of a stored key."""
+        self._calls.put((name, key), self._calls[name, key]._replace(digest=digest))
+
+    def outcome(self, name: str, key: str) -> tuple[bytes, bytes]:
+        """Return the digest and the pickle of a stored key's result."""
+        call = self._calls[name, key]
+        return call.result_digest, self._results[call.until, name, key].packed
 
     def listed(self, name: str, prefix: str, after: str) -> Iterator[str]:
         """Yield an object's keys that start with `prefix` and sort after `after`."""
@@ -283,7 +298,7 @@ class IdempotencyKeys:
             return None
         return self._calls.get((name, key))
 
-    def _add(self, name: str, key: str, call: Fields, packed: bytes) -> None:
+    def add(self, name: str, key: str, call: Fields, packed: bytes) -> None:
         """Add a key that `_find` does not find. The size in `call` covers only the result."""
         if name in self.retired.next_keys:
             if (former := self._calls.get((name, key))) is not None:
@@ -326,7 +341,7 @@ class IdempotencyKeys:
         packed = self._results[call.until, name, key].packed
         self._remove(call.until, name, key)
         result_size = call.size - KEY_BYTES - len(name) - len(key)
-        self._add(name, key, (until, call.digest, call.result_digest, result_size), packed)
+        self.add(name, key, (until, call.digest, call.result_digest, result_size), packed)
 
     def expire(self, stamp: int, most: int = MAX_ENDED_PER_ENTRY) -> bool:
         """Remove keys that have expired at `stamp` and return whether there were any.
@@ -340,8 +355,12 @@ class IdempotencyKeys:
                 self.next_expiry = until
                 break
             expired.append((until, name, key))
-        for each in expired:
-            self._remove(*each)
+        for until, name, key in expired:
+            call = self._calls[name, key]
+            if self._find(name, key) and (extension_ms := self.extension_ms(key, call.digest)):
+                self._set_expiry(name, key, call, stamp + extension_ms)
+            else:
+                self._remove(until, name, key)
         return bool(expired)
 
     def drop(self, name: str, key: str) -> bool:
@@ -411,6 +430,15 @@ class IdempotencyKeys:
                 "later, and pass a shorter idempotency_ttl_ms"
             )
         return TooManyKeys(why)
+
+
+def storable(reply: Reply) -> tuple[Reply, bytes, int, bytes]:
+    """Return a successful call's final reply, and the digest, size and pickle of its result."""
+    if reply.status is RESULT:
+        result_digest, packed, size = reply.value
+        return Reply(RESULT, (result_digest, packed)), result_digest, size, packed
+    encoded, packed = canonical(reply.value), pickle.dumps(reply.value, protocol=5)
+    return reply, blake2b(encoded, digest_size=16).digest(), len(encoded), packed
 
 
 def _is_valid(operation: Operation, level: int) -> bool:

@@ -28,6 +28,7 @@ from paxos_ray.machines.replica.erasure import erase_outside
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys, result_gone
 from paxos_ray.machines.replica.quota import Quota
 from paxos_ray.machines.replica.scheduling import Alarms
+from paxos_ray.machines.replica.turn_keys import TurnKeys
 from paxos_ray.machines.replies import ERROR, OK, RESULT, Reply
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 from paxos_ray.machines.standard.messages import ObjectMessages
@@ -59,6 +60,7 @@ class MessageRouter:
     __slots__ = (
         *("_alarms", "_keys", "clock", "extra_calls", "is_held", "quota", "sent", "stores"),
         *("erased_at", "erased_stamp", "latest_key", "needs_audit", "uploads", "values", "waiting"),
+        "turn_keys",
     )
 
     def __init__(
@@ -77,6 +79,8 @@ class MessageRouter:
         self.sent: deque[Message] = deque()
         """The messages sent in the current entry. Empty between entries."""
         self.stores: dict[str, ActorStore] = {}
+        self.turn_keys = TurnKeys(keys, objects, self.stores, self.is_open)
+        keys.extension_ms = self.turn_keys.extension_ms
         self.uploads = Uploads()
         self.values = RunValues(objects)
         self.waiting = ObjectMessages()

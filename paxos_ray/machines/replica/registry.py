@@ -8,6 +8,7 @@ from typing import Any
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.schema.source_rows import UploadedPiece
+from paxos_ray.machines.actors.schema.turn_keys import is_turn_key
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.classes.call_shapes import shapes_of
 from paxos_ray.machines.classes.class_cache import ClassCache
@@ -147,6 +148,9 @@ class ObjectRegistry:
     ) -> Reply:
         if method == KEYED and context.level >= Feature.IDEMPOTENCY_KEYS:
             apply = partial(self._apply_keyed, context, arguments)
+            key = arguments[0] if arguments else None
+            if type(key) is str and is_turn_key(key) and context.level >= Feature.TURN_KEYS:
+                return self.messages.turn_keys.call((name, method, arguments), context, apply)
             store = self.messages.stores.get(name)
             reply = self.keys.call((name, method, arguments), context, apply, store)
             if reply.status is not ERROR:

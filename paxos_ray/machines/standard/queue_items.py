@@ -263,6 +263,11 @@ class Items[V = Any](LeasedObject):
             self._publish_shrunk(context, was_full)
         return dropped
 
+    @property
+    def activity(self) -> tuple[int, int, int]:
+        """A value that changes whenever an item is added, taken or removed."""
+        return self._last_item, len(self._items), len(self._taken_items)
+
     @query()
     def limit(self) -> int | None:
         """Return the maximum number of items, or None if there is no limit."""

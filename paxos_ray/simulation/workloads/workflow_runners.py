@@ -144,6 +144,9 @@ class SimulatedRunner:
         """Return an empty mapping, since no store is ever full."""
         return {}
 
+    def keys_for(self, invocation: object, call_id: str) -> None:
+        """Return no keys, since only workflows and steps have a context here."""
+
     def warn(self, text: str) -> None:
         """Fail, since no simulated method should cause a warning."""
         raise AssertionError(f"no simulated method gives a reason to warn: {text}")

@@ -44,6 +44,12 @@ from paxos_ray.machines.actors.schema.rows import (
     plain_row,
 )
 from paxos_ray.machines.actors.schema.run_rows import ENDED, RunRow
+from paxos_ray.machines.actors.schema.turn_keys import (
+    HAS_FAILED,
+    IS_UNCHANGED,
+    is_turn_key,
+    with_flags,
+)
 from paxos_ray.machines.standard.backlog import pause_ms
 
 RESUME: Final = ""
@@ -80,18 +86,16 @@ class OutcomeRecorder:
         if turn.blame.counted:
             actor.slot.starts.pop(turn.name, None)
             turn.blame = replace(turn.blame, counted=False)
+        if turn.spent:
+            batch.spent += turn.spent
+            batch.size += sum([ITEM_BYTES + len(row.key) for row in turn.spent])
+            turn.spent = ()
         if outcome.run is not None:
             _add_run(batch, turn, outcome.run)
         if turn.stream is not None:
             batch.replies.setdefault(turn.stream, {})[turn.number] = outcome.reply
-            # A failed call changed nothing, so a retry with the same key may run.
-            if turn.keyed is not None and outcome.error is None:
-                batch.results.append(ResultRow(actor.slot.index, *turn.keyed, outcome.reply))
-                batch.size += len(outcome.reply)
-                if is_hashed(turn.keyed.key):
-                    alias = alias_of(actor.key, turn.keyed.key)
-                    ttl_ms = turn.keyed.ttl_ms
-                    batch.results.append(ResultRow(actor.slot.index, alias, ttl_ms, b"", b""))
+            if turn.keyed is not None:
+                _add_result(batch, turn, turn.keyed, outcome)
         elif turn.kind is not TurnKind.ACTIVATION:  # `_add_run` recorded an activation's message
             is_last_attempt = self._record_message(turn, outcome.error, outcome.retry, batch)
             timer = turn.timer
@@ -120,7 +124,8 @@ class OutcomeRecorder:
         """
         loaded = turn.actor.slot.batches[-1].loaded
         if turn.keyed is not None and turn.key_checked and outcome.error is None:
-            loaded["result", turn.keyed.key] = checksum_of(turn.keyed.digest)
+            if not is_turn_key(turn.keyed.key):
+                loaded["result", turn.keyed.key] = checksum_of(turn.keyed.digest)
         if turn.journal is not None and outcome.run is not None:
             loaded["start", turn.actor.key, turn.run_id] = min(turn.journal.total, 1)
 
@@ -255,6 +260,27 @@ def _add_items(batch: Batch, row: ItemsRow) -> int:
     batch.items.setdefault(row.key, []).append(row)
     batch.size += size
     return size
+
+
+def _add_result(batch: Batch, turn: Turn, keyed: Keyed, outcome: Outcome) -> None:
+    """Store the reply to a call with an idempotency key."""
+    key, ttl_ms, digest = keyed
+    alias_digest = b""
+    if turn.key_checked and is_turn_key(key):
+        is_same = turn.is_unchanged or (outcome.state is None and not outcome.items)
+        if outcome.error is not None:
+            digest = with_flags(digest, IS_UNCHANGED | HAS_FAILED)
+        elif is_same and not (outcome.timers or outcome.messages or outcome.run):
+            digest = with_flags(digest, IS_UNCHANGED)
+        alias_digest = with_flags(digest, IS_UNCHANGED)  # so that it lasts as long as the key
+    elif outcome.error is not None:
+        return  # a failed call changed nothing, so a retry with the same key may run
+    slot = turn.actor.slot.index
+    batch.results.append(ResultRow(slot, key, ttl_ms, digest, outcome.reply))
+    batch.size += len(outcome.reply)
+    if is_hashed(key):
+        alias = alias_of(turn.actor.key, key)
+        batch.results.append(ResultRow(slot, alias, ttl_ms, alias_digest, b""))
 
 
 def _add_run(batch: Batch, turn: Turn, update: RunUpdate) -> None:

@@ -218,6 +218,7 @@ class Turns:
                 waiting.add(turn.stream)
             elif turn.keyed is not None and not turn.key_checked:
                 self._reads.look_up_key(turn, turn.keyed)
+                self._answer_creations(actor)  # unless that has started a read
                 return
             else:
                 actor.queue.remove(turn)

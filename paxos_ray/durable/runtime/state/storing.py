@@ -101,6 +101,12 @@ class StateWriter:
         instance.version = self._class.generation
         return changes
 
+    def fingerprint(self, instance: Instance) -> object:
+        """Return a value that stays equal while an actor is unchanged, or None if there is none."""
+        with suppress(CannotSnapshot, TooLarge), instance.collections:
+            return self._pack(instance, is_query=True)
+        return None
+
     def outcome(
         self,
         turn: Turn,

@@ -316,6 +316,7 @@ class StepRunner:
         An entry is normally timestamped by the activation that consumes it. A late entry never
         reaches an activation, so it is timestamped here.
         """
+        attempt.context._take_back()  # noqa: SLF001 - internal API
         if repeats:
             repeats.pop(attempt.context, None)
         if attempt.context._ids and not attempt.step.target.is_repeatable:  # noqa: SLF001

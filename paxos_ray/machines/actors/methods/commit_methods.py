@@ -75,9 +75,10 @@ from paxos_ray.machines.actors.schema.run_rows import (
     run_rows,
 )
 from paxos_ray.machines.actors.schema.step_rows import ASK, AttemptName, StepOrder
+from paxos_ray.machines.actors.schema.turn_keys import SpentRow, is_turn_key
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.level import Feature
-from paxos_ray.machines.standard.method_spec import change, since
+from paxos_ray.machines.standard.method_spec import change, fields_since, since
 from paxos_ray.machines.values.argument_kinds import (
     TEXT,
     list_of,
@@ -93,6 +94,7 @@ class CommitMethods(ParentLinks, ReadChecks):
     __slots__ = ()
 
     @since(Feature.NAMED_FIELDS)
+    @fields_since(spent=Feature.TURN_KEYS)
     @change(
         host=TEXT,
         slots=rows_of(SlotCommit),
@@ -110,6 +112,7 @@ class CommitMethods(ParentLinks, ReadChecks):
         permits=rows_of(PermitRow),
         begun=list_of(TEXT),
         ended=list_of(TEXT),
+        spent=rows_of(SpentRow),
     )
     def commit_turns(
         self,
@@ -131,13 +134,14 @@ class CommitMethods(ParentLinks, ReadChecks):
         permits: list[Plain[PermitRow]] = _NONE,
         begun: list[str] = _NONE,
         ended: list[str] = _NONE,
+        spent: list[Plain[SpentRow]] = _NONE,
     ) -> Plain[CommitResult] | tuple[Plain[CommitResult], Plain[Refusals]]:
         """Apply the outcomes of turns.
 
         `begun` and `ended` list the permits whose attempts have started and ended. `early` lists
         the runs that start in this commit and whose methods the host has already called.
 
-        Returns a `CommitResult`. If any of the last three fields is given, returns a pair of that
+        Returns a `CommitResult`. If `permits`, `begun` or `ended` is given, returns a pair of that
         result and the permit `Refusals`.
         """
         has_permits = bool(permits or begun or ended)
@@ -155,6 +159,9 @@ class CommitMethods(ParentLinks, ReadChecks):
         outcomes = host, slots, states, replies, handled, timers, messages, starts, results
         commit = Commit.parse(outcomes, accepted)
         result = self._commit(context, commit, accepted, items, rows, early)
+        if spent:  # after the results, because a turn's own result may be among its keys
+            own = (row for row in named(SpentRow, spent) if row.slot in accepted)
+            self.island.turn_keys.spend(context, self.name, own)
         return (result, plain_row(refusals)) if has_permits else result
 
     def _commit(
@@ -225,8 +232,12 @@ class CommitMethods(ParentLinks, ReadChecks):
             self.island.send(sent.operation, sent.delay_ms, sent.size)
         for result in commit.results:
             until = context.stamp + max(result.ttl_ms, 0)
-            self.island.store_result(self.name, result.key, until, result.digest, result.reply)
-            self.island.retain_result(context, self.name, result.key)
+            fields = self.name, result.key, until, result.digest, result.reply
+            if is_turn_key(result.key) and context.level >= Feature.TURN_KEYS:
+                self.island.turn_keys.store(*fields)
+            else:
+                self.island.store_result(*fields)
+                self.island.retain_result(context, self.name, result.key)
         self.island.extra_calls += len(commit.handled) - 1  # the commit itself is not a turn
         return list(ended)
 

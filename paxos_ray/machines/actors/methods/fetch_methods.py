@@ -39,6 +39,7 @@ from paxos_ray.machines.actors.schema.rows import (
 from paxos_ray.machines.actors.schema.run_rows import (
     NO_VERSION,
     PAGE_FIELDS,
+    RUN_KEYS,
     UNKNOWN_RUN,
     RunKey,
     RunVersion,
@@ -47,7 +48,8 @@ from paxos_ray.machines.actors.turns.hosts import SLOT
 from paxos_ray.machines.errors import (
     InvalidArguments,
 )
-from paxos_ray.machines.standard.method_spec import query
+from paxos_ray.machines.level import Feature
+from paxos_ray.machines.standard.method_spec import query, since
 from paxos_ray.machines.values.argument_kinds import (
     TUPLE,
     list_of,
@@ -82,6 +84,12 @@ class FetchMethods(StoreBase):
             if left <= 0:
                 break
         return answers
+
+    @since(Feature.TURN_KEYS)
+    @query(made=RUN_KEYS)
+    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str]]:
+        """See `TurnKeys.unrepeated_cleanups`."""
+        return self.island.turn_keys.unrepeated_cleanups(made)
 
     def _prefetch(self, requests: Sequence[Fields]) -> None:
         """Read the rows for many requests from the state file in one batch, for speed."""
@@ -137,6 +145,9 @@ class FetchMethods(StoreBase):
                 return MailPage(dict(messages), last_message).plain(), size
             case "result or quota", str(key):
                 return self._fetch_result(key)
+            case "turn key", str(key), bytes(stamp):
+                answer = self.island.turn_keys.look_up(self.name, key, stamp)
+                return tuple(answer), len(answer.reply)
             case "view", str(host):
                 if (slots := self._hosts.view(host)) is None:
                     return None, 0

@@ -16,6 +16,7 @@ from paxos_ray.machines.actors.schema.rows import (
     unchecked,
 )
 from paxos_ray.machines.actors.schema.signal_rows import flooded_name
+from paxos_ray.machines.actors.schema.turn_keys import Anchor
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import UnknownMethod
 from paxos_ray.machines.level import Feature
@@ -114,8 +115,22 @@ class MessageMethods(ParentLinks):
         """Revive dead messages, as `ObjectMessages.revive` does."""
         letters = self._backlog.take_dead(id)
         for letter in letters:
-            self._mail.revive(context, letter)
+            message_id, number = self._mail.revive(context, letter)
+            if context.level >= Feature.TURN_KEYS:
+                key = letter.target
+                anchor = Anchor("message", message_id, self.name, slot_of(key), number, key)
+                self.island.turn_keys.note_revived(context, self.name, anchor)
         return len(letters)
+
+    def may_run_again(self, anchor: Anchor) -> bool:
+        """Return whether a call is unconfirmed, or a message is waiting or may be dead."""
+        if anchor.kind == "call":
+            caller = anchor.name
+            return caller in self._callers and anchor.number > self._callers.mark(
+                caller, anchor.slot
+            )
+        is_waiting = self._mail.get(anchor.slot, anchor.number) is not None
+        return is_waiting or self._tables.dead_per_actor.get(anchor.actor, 0) > 0
 
     @change(id=maybe(NATURAL))
     def drop(self, context: Context, id: int | None = None) -> int:

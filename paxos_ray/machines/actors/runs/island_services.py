@@ -1,15 +1,35 @@
 """The interface between the actor store and the rest of a replica."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 from paxos_ray.core.position import Position
 from paxos_ray.machines.actors.runs.values import RunValues
 from paxos_ray.machines.actors.schema.erasure_rows import ErasureCursor, ErasureProgress
 from paxos_ray.machines.actors.schema.family_rows import ParentId
+from paxos_ray.machines.actors.schema.turn_keys import Anchor, SpentRow, TurnKeyAnswer
 from paxos_ray.machines.actors.turns.uploads import Uploads
 from paxos_ray.machines.context import ClockSetting, Context
 from paxos_ray.machines.operations import Operation
+
+
+class TurnKeyServices(Protocol):
+    """What a store needs for the automatic keys of methods."""
+
+    def look_up(self, name: str, key: str, digest: bytes) -> TurnKeyAnswer:
+        """See `TurnKeys.look_up`."""
+
+    def store(self, name: str, key: str, until: int, digest: bytes, reply: bytes) -> None:
+        """See `TurnKeys.store`."""
+
+    def spend(self, context: Context, group: str, rows: Iterable[SpentRow]) -> None:
+        """See `TurnKeys.spend`."""
+
+    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str]]:
+        """See `TurnKeys.unrepeated_cleanups`."""
+
+    def note_revived(self, context: Context, group: str, anchor: Anchor) -> None:
+        """See `TurnKeys.note_revived`."""
 
 
 class IslandServices(Protocol):
@@ -45,6 +65,10 @@ class IslandServices(Protocol):
 
     values: RunValues
     """The large values that runs keep."""
+
+    @property
+    def turn_keys(self) -> TurnKeyServices:
+        """The automatic keys of methods."""
 
     def send(self, operation: Operation, delay_ms: int, size: int) -> None:
         """Deliver a message after the current operation."""

@@ -17,5 +17,6 @@ type FetchRequest = (
     | tuple[Literal["replies"], str, int, int]  # caller, slot, the number to read after
     | tuple[Literal["mail"], int, int]  # slot, the number to read after
     | tuple[Literal["result or quota"], str]  # idempotency key
+    | tuple[Literal["turn key"], str, bytes]  # turn key, stamp
     | tuple[Literal["view"], str]  # host
 )

@@ -34,16 +34,21 @@ IS_OVER_LIMIT: Final = 4
 IS_INCOMPARABLE: Final = 8
 IS_SHARED: Final = IS_OVER_LIMIT | IS_INCOMPARABLE
 """The key stands for all of the turn's calls to the target that cannot have their own."""
+WAITS: Final = 16
+"""The caller waits for the cause of a refusal to pass, so a refusal is not stored."""
+IS_OVERWRITE: Final = 32
+FOLLOWS_OVERWRITE: Final = 64
+"""The call may build on an overwrite that the attempt has made to the same target."""
 # These describe the stored outcome:
-IS_UNCHANGED: Final = 16
-HAS_FAILED: Final = 32
-IS_SPENT: Final = 64
+IS_UNCHANGED: Final = 128
+HAS_FAILED: Final = 256
+IS_SPENT: Final = 512
 """The turn was committed before its call arrived, so the call's outcome is not needed."""
 
 NO_SALT: Final = bytes(16)
 
-_HEAD: Final = struct.Struct(">16sBI8s")
-_FLAGS: Final = len(NO_SALT)
+_HEAD: Final = struct.Struct(">16sHI8s")
+_FLAGS: Final = slice(len(NO_SALT), len(NO_SALT) + 2)
 
 
 class Stamp(NamedTuple):
@@ -146,6 +151,14 @@ class SpentRow(NamedTuple):
     result: str
 
 
+class TurnKeyAnswer(NamedTuple):
+    """The result of a lookup: a `reply` to repeat, a described `error`, or a `salt` to run with."""
+
+    reply: bytes
+    error: Any
+    salt: bytes
+
+
 def is_turn_key(key: str) -> bool:
     """Return whether an idempotency key is a turn key."""
     return key.startswith(MARK, -_SUFFIX_LENGTH)
@@ -157,10 +170,15 @@ def target_in(key: str) -> str:
 
 
 def flags_in(stamp: bytes) -> int:
-    """Return the flags of a packed `Stamp`."""
-    return stamp[_FLAGS]
+    """Return the flags of a packed `Stamp`. A malformed one is left for the store to reject."""
+    return int.from_bytes(stamp[_FLAGS]) if len(stamp) > _HEAD.size else MAY_REPEAT
+
+
+def host_in(stamp: bytes) -> bytes:
+    """Return the part of a packed `Stamp` that names the calling host."""
+    return stamp[_HEAD.size : stamp.find(b'",[[', _HEAD.size)]
 
 
 def with_flags(stamp: bytes, flags: int) -> bytes:
     """Return a packed `Stamp` with more flags."""
-    return b"%b%c%b" % (stamp[:_FLAGS], stamp[_FLAGS] | flags, stamp[_FLAGS + 1 :])
+    return stamp[: _FLAGS.start] + (flags_in(stamp) | flags).to_bytes(2) + stamp[_FLAGS.stop :]

@@ -378,6 +378,10 @@ class ActorHosts:
         self._plan(context)
         return True
 
+    def has_host(self, host: str) -> bool:
+        """Return whether a host belongs to the group, and has not been removed."""
+        return host in self._hosts
+
     def view(self, host: str) -> list[SlotView] | None:
         """Return the slots that a host owns or should own, or None if it was removed."""
         if host not in self._hosts:

@@ -134,11 +134,11 @@ class ActorMail:
             self.signal_backlogs.remove((mail.key, mail.id), number, mail.size)
         return mail
 
-    def revive(self, context: Context, letter: DeadLetter) -> None:
-        """Requeue a dead message."""
+    def revive(self, context: Context, letter: DeadLetter) -> tuple[str, int]:
+        """Requeue a dead message. Returns its ID and its new number."""
         mail = DeadMail._make(letter.content)
         call = Delivery(NO_TIMER, letter.method, letter.size, mail.payload)
-        self._append(context, letter.target, call, id=mail.id)
+        return mail.id, self._append(context, letter.target, call, id=mail.id)
 
     def finish(self, context: Context, attempt: AttemptRow) -> None:
         """Record the outcome of an attempt at a message."""

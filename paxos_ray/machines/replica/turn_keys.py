@@ -1,0 +1,355 @@
+"""Applies a method's calls once, however often the method runs. See `actors.schema.turn_keys`.
+
+Turn keys are stored with the other idempotency keys, but follow other rules:
+
+1. A key never refuses a first attempt's call. It needs no space, and is compared with nothing.
+2. Every outcome is stored, including an error. A call that changed nothing is applied again, unless
+   the same attempt changed its target later: the rerun must then take the same path.
+3. A host that has left its group can make no more calls.
+4. The turn's commit removes its keys. Any other key expires, but not while one of its anchors can
+   run again.
+5. If an attempt changed a target while it handled the error that ended it, the target is *renewed*:
+   its keys are removed, and later calls get another `call_id`.
+6. A rerun may have other data. Once it has changed a target, it applies its overwrites again,
+   unless skipped calls build on them. It also empties a collection again if that discards only the
+   earlier attempt's changes.
+
+Rules 2 and 6 use an attempt's *progress* on a target: an entry whose stamp has the order of the
+latest change, and whose salt describes the object, unless someone else has changed it too. To save
+work, the entry is added only when one of those rules may need it.
+"""
+
+import pickle
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from hashlib import blake2b
+from typing import Final
+
+from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
+from paxos_ray.machines.actors.schema.turn_keys import (
+    DROP,
+    DROP_LATE,
+    FOLLOWS_OVERWRITE,
+    HAS_FAILED,
+    IS_CLEANUP,
+    IS_OVER_LIMIT,
+    IS_OVERWRITE,
+    IS_SHARED,
+    IS_SPENT,
+    IS_UNCHANGED,
+    MARK,
+    MAX_STAMP_BYTES,
+    MAY_REPEAT,
+    NO_SALT,
+    RENEW,
+    RENEWED,
+    RESTART,
+    TTL_MS,
+    WAITS,
+    Anchor,
+    KeyOrigin,
+    SpentRow,
+    Stamp,
+    TurnKeyAnswer,
+    flags_in,
+    is_turn_key,
+    target_in,
+    with_flags,
+)
+from paxos_ray.machines.actors.store import ActorStore
+from paxos_ray.machines.context import Context
+from paxos_ray.machines.errors import (
+    InvalidArguments,
+    TooLarge,
+    TurnCancelled,
+    actor_erased,
+    describe,
+)
+from paxos_ray.machines.operations import KEYED, MAX_TTL_MS, Operation, without_key
+from paxos_ray.machines.replica.idempotency import IdempotencyKeys, storable
+from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply, Status
+from paxos_ray.machines.standard.map import Map
+from paxos_ray.machines.standard.queue_items import Items
+
+_EXTENSION_MS: Final = 600_000
+
+_STARTS_PROGRESS: Final = IS_UNCHANGED | MAY_REPEAT | FOLLOWS_OVERWRITE
+_NO_PROGRESS: Final = Stamp(NO_SALT, 0, 0, b"", b"")
+
+_CLEARS: Final = "queue.clear", "list.clear", "set.clear"
+_REMOVALS: Final = *_CLEARS, "map.delete_prefix", "map.delete_range"
+
+_UNKNOWN: Final = (
+    "the call was not applied: this method is running again, and its earlier attempt may have made "
+    "the same call. {}"
+)
+
+
+class TurnKeys:
+    """The turn keys among `keys`. `is_step_open` says whether a step's holder can run again."""
+
+    __slots__ = ("_is_step_open", "_keys", "_objects", "_stores")
+
+    def __init__(
+        self,
+        keys: IdempotencyKeys,
+        objects: Mapping[str, object],
+        stores: Mapping[str, ActorStore],
+        is_step_open: Callable[[str], bool],
+    ) -> None:
+        self._keys = keys
+        self._objects = objects
+        self._stores = stores
+        self._is_step_open = is_step_open
+
+    # -- calls ----------------------------------------------------------------------------------
+
+    def call(
+        self, operation: Operation, context: Context, apply: Callable[[Operation], Reply]
+    ) -> Reply:
+        """Return the reply to a call to an object. See `IdempotencyKeys.call`."""
+        match operation:
+            case name, _, (key, int(ttl_ms), bytes(digest), str(method), *_) if (
+                name and method != KEYED and 0 < ttl_ms <= MAX_TTL_MS
+            ):
+                verdict = self._check(name, key, digest)
+            case _:
+                verdict = _malformed()
+        if isinstance(verdict, Exception):
+            return Reply(ERROR, describe(verdict))
+        if verdict is not None and not (method in _REMOVALS and self._undo(name, key, method)):
+            result_digest, packed = self._keys.outcome(name, key)
+            if verdict.flags & HAS_FAILED:
+                status, value = pickle.loads(packed)
+                return Reply(Status(status), value)
+            return Reply(RESULT, (result_digest, packed, REPEATED))
+        events = context._event_count  # noqa: SLF001 - internal API
+        before = self._summary(name)
+        reply = apply(without_key(operation))
+        if reply.status is OK or reply.status is RESULT:
+            is_unchanged = context._event_count == events and _says_no(reply)  # noqa: SLF001
+            digest = with_flags(digest, IS_UNCHANGED) if is_unchanged else digest
+            reply, result_digest, size, packed = storable(reply)
+        elif flags_in(digest) & WAITS:
+            return reply
+        else:
+            digest = with_flags(digest, IS_UNCHANGED | HAS_FAILED)
+            result_digest, size, packed = b"", 0, pickle.dumps((int(reply.status), reply.value), 5)
+        until = context.stamp + ttl_ms
+        if self._takes_outcome(name, key, digest):
+            self._keys.add(name, key, (until, digest, result_digest, size), packed)
+            self._note_progress(name, key, until, digest, before, method in _REMOVALS)
+        return reply
+
+    def look_up(self, name: str, key: str, digest: bytes) -> TurnKeyAnswer:
+        """Check the key of a call to an actor, which runs outside the log."""
+        verdict = self._check(name, key, digest)
+        if isinstance(verdict, Exception):
+            return TurnKeyAnswer(b"", describe(verdict), NO_SALT)
+        if verdict is not None:
+            _, packed = self._keys.outcome(name, key)
+            return TurnKeyAnswer(pickle.loads(packed), None, NO_SALT)
+        renewal = self._stamp(name, target_in(key) + RENEWED)
+        return TurnKeyAnswer(b"", None, NO_SALT if renewal is None else renewal.salt)
+
+    def store(self, name: str, key: str, until: int, digest: bytes, reply: bytes) -> None:
+        """Store the outcome of a call to an actor."""
+        if self._takes_outcome(name, key, digest):
+            self._keys.store(name, key, until, digest, reply)
+            self._note_progress(name, key, until, digest)
+
+    def _check(self, name: str, key: str, digest: bytes) -> Stamp | Exception | None:
+        """Return the stamp of the outcome to repeat, an error, or None to apply the call."""
+        stamp = Stamp.parse(digest)
+        if stamp is None or len(digest) > MAX_STAMP_BYTES:
+            return _malformed()
+        origin = KeyOrigin.parse(stamp.origin)
+        store = self._stores.get(origin.group)
+        if store is None or not store.hosts.has_host(origin.host):
+            return TurnCancelled("the call was not applied: its method's host was replaced")
+        stored_digest = self._keys.digest(name, key)
+        if stored_digest == RESULT_ERASED:
+            return actor_erased()
+        stored = Stamp.parse(stored_digest)
+        if stored is None or stored.flags & IS_SPENT:
+            return None
+        if stamp.flags & IS_SHARED:
+            is_first = stored.attempt == stamp.attempt or stored.flags & IS_UNCHANGED
+            return None if is_first else _unknown_call(stamp)
+        if stored.flags & IS_UNCHANGED:
+            return stored if self._progress(name, key, stored).order > stored.order else None
+        if stamp.flags & IS_OVERWRITE and self._progress(name, key, stamp).order:
+            return stored if self._progress(name, key, stored).flags & FOLLOWS_OVERWRITE else None
+        return stored
+
+    def _takes_outcome(self, name: str, key: str, digest: bytes) -> bool:
+        """Remove what a key has stored and return whether a new outcome should replace it."""
+        stored = self._keys.digest(name, key)
+        if not stored:
+            return True
+        if stored == RESULT_ERASED:
+            return False
+        if not (flags_in(stored) & IS_UNCHANGED or flags_in(digest) & IS_OVERWRITE):
+            return False  # of the calls that share a key, the first change counts
+        self._keys.drop(name, key)
+        return not flags_in(stored) & IS_SPENT
+
+    def _note_progress(
+        self,
+        name: str,
+        key: str,
+        until: int,
+        digest: bytes,
+        before: object = None,
+        is_removal: bool = False,
+    ) -> None:
+        """Update an attempt's progress after a call. `before` is the object's earlier summary."""
+        if (stamp := Stamp.parse(digest)) is None:
+            return
+        earlier = self._progress(name, key, stamp)
+        is_new = earlier is _NO_PROGRESS
+        if is_new and not (is_removal or stamp.flags & _STARTS_PROGRESS):
+            return
+        order = max(earlier.order, 0 if stamp.flags & IS_UNCHANGED else stamp.order)
+        is_own = is_new or earlier.salt == _salt_of(before)
+        salt = _salt_of(self._summary(name)) if is_own else NO_SALT
+        flags = IS_UNCHANGED | (earlier.flags | stamp.flags) & FOLLOWS_OVERWRITE
+        progress = stamp._replace(salt=salt, flags=flags, order=order)
+        self._keys.store(name, target_in(key) + stamp.attempt.hex(), until, progress.pack(), b"")
+
+    def _progress(self, name: str, key: str, stamp: Stamp) -> Stamp:
+        """Return the progress of a stamp's attempt on a key's target."""
+        return self._stamp(name, target_in(key) + stamp.attempt.hex()) or _NO_PROGRESS
+
+    def _summary(self, name: str) -> object:
+        """Return a value that shows whether a collection has changed."""
+        machine = self._objects.get(name)
+        if isinstance(machine, Items):
+            return machine.activity
+        if isinstance(machine, Map):
+            return machine.revision()
+        size = getattr(machine, "size", None)
+        return size() if callable(size) else None
+
+    def _undo(self, name: str, key: str, method: str) -> bool:
+        """Forget the changes that followed a stored removal, if it is safe to apply it again."""
+        removal = self._stamp(name, key)
+        if removal is None or self._progress(name, key, removal).salt != _salt_of(
+            self._summary(name)
+        ):
+            return False
+        changes = self._changes(name, key)
+        later = {other: each for other, each in changes if each.order > removal.order}
+        if method not in _CLEARS and not all(each.flags & IS_OVERWRITE for each in later.values()):
+            return False
+        for other in later:
+            self._keys.drop(name, other)
+        return True
+
+    def _stamp(self, name: str, key: str) -> Stamp | None:
+        return Stamp.parse(self._keys.digest(name, key))
+
+    def _changes(self, name: str, key: str) -> Iterator[tuple[str, Stamp]]:
+        """Yield the stored calls of a key's turn that changed the key's target."""
+        for other in self._keys.listed(name, target_in(key), ""):
+            stamp = self._stamp(name, other)
+            if stamp is not None and not stamp.flags & IS_UNCHANGED:
+                yield other, stamp
+
+    # -- the end of an attempt ------------------------------------------------------------------
+
+    def spend(self, context: Context, group: str, rows: Iterable[SpentRow]) -> None:
+        """Apply the rows of a commit to `group`."""
+        for _, action, name, key, result in rows:
+            if not is_turn_key(key):
+                continue
+            stamp = self._stamp(name, key)
+            is_change = action == DROP_LATE if stamp is None else not stamp.flags & IS_UNCHANGED
+            if result and is_change and (own := self._stamp(group, result)) is not None:
+                changed = own._replace(flags=own.flags & ~IS_UNCHANGED).pack()
+                self._keys.set_digest(group, result, changed)
+                self._note_progress(group, result, context.stamp + TTL_MS, changed)
+            if action in (DROP, DROP_LATE) and stamp is not None:
+                self._keys.drop(name, key)
+                self._keys.drop(name, target_in(key) + stamp.attempt.hex())
+            elif action == DROP_LATE and not self._keys.digest(name, key):
+                self._mark(context, name, key, NO_SALT, IS_SPENT, KeyOrigin("", "", []).pack())
+            elif action in (RENEW, RESTART) and stamp is not None and is_change:
+                keys = self._keys.listed(name, target_in(key), "") if action == RENEW else [key]
+                for other in list(keys):
+                    self._keys.drop(name, other)
+                salt = stamp.attempt + stamp.order.to_bytes(8)
+                self._mark(context, name, target_in(key) + RENEWED, salt, 0, stamp.origin)
+
+    def _mark(
+        self, context: Context, name: str, key: str, salt: bytes, flags: int, origin: bytes
+    ) -> None:
+        stamp = Stamp(salt, flags | IS_UNCHANGED, 0, b"", origin)
+        self._keys.store(name, key, context.stamp + TTL_MS, stamp.pack(), b"")
+
+    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str]]:
+        """Return the keys of cleanups that undid a call that a successful rerun has skipped.
+
+        `made` lists the rerun's keys, each after its object. A cleanup counts if it was its
+        attempt's last change to the target.
+        """
+        found = []
+        repeated = set(made)
+        for name, key in {(name, target_in(key)): (name, key) for name, key in made}.values():
+            changes = sorted(self._changes(name, key), key=lambda change: change[1].order)
+            last = {stamp.attempt: (other, stamp) for other, stamp in changes}
+            skipped = {stamp.attempt for other, stamp in changes if (name, other) in repeated}
+            for other, stamp in last.values():
+                is_open = stamp.flags & IS_CLEANUP and (name, other) not in repeated
+                if is_open and stamp.attempt in skipped:
+                    found.append((name, other))
+        return found
+
+    # -- lifetimes ------------------------------------------------------------------------------
+
+    def note_revived(self, context: Context, group: str, anchor: Anchor) -> None:
+        """Keep the keys of a dead message that has a new place in its slot."""
+        origin = KeyOrigin(group, "", [anchor]).pack()
+        self._mark(context, group, _revival_key(anchor.name), NO_SALT, 0, origin)
+
+    def extension_ms(self, key: str, digest: bytes) -> int:
+        """Return how much longer a key must be kept now that it has expired, or 0."""
+        stamp = Stamp.parse(digest) if is_turn_key(key) else None
+        anchors = () if stamp is None else KeyOrigin.parse(stamp.origin).anchors
+        return _EXTENSION_MS if any(self._is_open(each, key) for each in anchors) else 0
+
+    def _is_open(self, anchor: Anchor, key: str) -> bool:
+        if anchor.kind == "step":
+            return self._is_step_open(anchor.name)
+        if (store := self._stores.get(anchor.group)) is None:
+            return False
+        if store.may_run_again(anchor):
+            return True
+        revival = _revival_key(anchor.name)
+        return key != revival and bool(self._keys.digest(anchor.group, revival))
+
+
+def _salt_of(summary: object) -> bytes:
+    return blake2b(repr(summary).encode(), digest_size=len(NO_SALT)).digest()
+
+
+def _revival_key(message_id: str) -> str:
+    return message_id + MARK + "revived".ljust(48)
+
+
+def _says_no(reply: Reply) -> bool:
+    """Return whether a standard object's reply is that of a call that had nothing to do."""
+    value = reply.value
+    first = value[0] if type(value) is tuple and value else value
+    return reply.status is OK and (value is None or first is False)
+
+
+def _malformed() -> InvalidArguments:
+    return InvalidArguments("the call with an idempotency key is malformed")
+
+
+def _unknown_call(stamp: Stamp) -> Exception:
+    if stamp.flags & IS_OVER_LIMIT:
+        advice = "It made too many calls to tell them apart: divide the work among messages"
+        return TooLarge(_UNKNOWN.format(advice))
+    advice = "The arguments cannot be compared: pass simpler values, or give the call a key"
+    return InvalidArguments(_UNKNOWN.format(advice))

@@ -1,0 +1,466 @@
+"""A method's calls are applied once, however often the method runs."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+import paxos_ray
+from paxos_ray import context, step
+from paxos_ray.durable.calling import call_keys
+from tests.durable import outside
+from tests.support.soon import SOON_S
+
+pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
+
+HOUR_MS = 3_600_000
+
+
+class Account:
+    def __init__(self):
+        self.balance = 0
+        self.ids = []
+
+    def deposit(self, amount, note=None):
+        self.balance += amount
+        self.ids.append(context().call_id)
+        return self.balance
+
+    def withdraw(self, amount):
+        if amount > self.balance:
+            raise ValueError("no funds")
+        self.balance -= amount
+
+    def count(self):
+        return context().island.counter("n").increment()
+
+    def count_and_fail(self):
+        self.count()
+        raise ValueError("declined")
+
+    def peek(self):
+        return self.balance
+
+    @paxos_ray.query
+    def get(self):
+        return self.balance, self.ids
+
+
+class Worker:
+    """Runs a function, which gets the island and an account."""
+
+    def __init__(self):
+        self.result = None
+
+    def work(self, function):
+        island = context().island
+        self.result = function(island, island.actors("accounts")["ann"])
+        return self.result
+
+    async def work_async(self, function):
+        island = context().island
+        self.result = await function(island, island.actors("accounts")["ann"])
+
+    @paxos_ray.workflow
+    async def in_step(self, function):
+        def work():
+            island = context().island
+            return function(island, island.actors("accounts")["ann"])
+
+        return await step(work)
+
+    @paxos_ray.query
+    def get(self):
+        return self.result
+
+
+@pytest.fixture
+def account(island):
+    return island.actors("accounts", Account)["ann"]
+
+
+@pytest.fixture
+def workers(island, account):
+    return island.actors("workers", Worker, attempts=4)
+
+
+def fail_until(attempt):
+    if context().attempt < attempt:
+        raise RuntimeError("not yet")
+
+
+def pause_once():
+    """Stop the first attempt here, for good. See `kill_at_pause`."""
+    from tests.durable import outside
+
+    if not outside.event("paused").is_set():
+        outside.hold("paused")
+
+
+def kill_at_pause(island):
+    outside.wait("paused")
+    island.kill_hosts()
+
+
+def handle(island, workers, function):
+    """Send a message, and return its result after all of its attempts."""
+    workers["w"].work.send(function)
+    island.advance(HOUR_MS)
+    return workers["w"].get()
+
+
+def stored_keys(island):
+    return len(island._server._replica._objects.keys)
+
+
+@pytest.mark.parametrize("is_message", [False, True])
+def test_a_killed_method_deposits_once(island, workers, account, is_message):
+    def pay(island, account):
+        results = account.deposit(100), account.deposit(100), island.counter("n").increment()
+        pause_once()
+        return results
+
+    work = workers["w"].work
+    work.send(pay) if is_message else work.remote(pay)
+    kill_at_pause(island)
+    assert workers["w"].get() == (100, 200, 1)
+    assert (account.peek(), island.counter("n").value()) == (200, 1)
+
+
+def test_a_message_that_raises_three_times_deposits_once(island, workers, account):
+    def pay(island, account):
+        account.deposit(100)
+        island.queue("jobs").put("ship")
+        account.count()
+        fail_until(4)
+        return "done"
+
+    assert handle(island, workers, pay) == "done"
+    assert account.peek() == 100
+    assert (island.queue("jobs").ready(), island.counter("n").value()) == (1, 1)
+
+
+def test_calls_in_another_order_and_from_coroutines_are_recognized(island, workers, account):
+    async def pay(island, account):
+        amounts = [1, 10, 100][:: 1 if context().attempt == 1 else -1]
+        await asyncio.gather(*(account.deposit.remote(each) for each in amounts))
+        await island.queue("jobs").put_async("ship")
+        fail_until(2)
+
+    workers["w"].work_async.send(pay)
+    island.advance(HOUR_MS)
+    assert (account.peek(), island.queue("jobs").ready()) == (111, 1)
+
+
+def test_keys_last_while_a_message_is_dead(island, workers, account):
+    def pay(island, account):
+        account.deposit(100)
+        if not island.counter("fixed").value():
+            raise RuntimeError("broken")
+        return "done"
+
+    assert handle(island, workers, pay) is None
+    island.advance(48 * HOUR_MS)
+    workers.revive()
+    island.advance(48 * HOUR_MS)  # it dies again
+    island.counter("fixed").increment()
+    workers.revive()
+    island.advance(HOUR_MS)
+    assert (workers["w"].get(), account.peek()) == ("done", 100)
+    assert stored_keys(island) == 0
+
+
+def test_keys_go_with_a_dropped_message(island, workers):
+    handle(island, workers, lambda island, account: (account.deposit(1), fail_until(9)))
+    assert stored_keys(island) == 1
+    workers.drop()
+    island.advance(HOUR_MS)
+    assert stored_keys(island) == 0
+
+
+def test_committed_turns_leave_no_keys(island, workers, account):
+    def pay(island, account):
+        account.deposit(1)
+        account.count()
+        with suppress(ValueError):
+            account.withdraw(1_000)
+        account.deposit.remote(1)  # it may arrive after the commit
+
+    for _ in range(20):
+        workers["w"].work(pay)
+    assert account.peek() == 40
+    assert stored_keys(island) == 0
+
+
+def test_a_caller_that_repeats_a_failed_call_makes_a_new_call(island, workers, account):
+    def pay(island, account):
+        account.deposit(100)
+        raise ValueError("declined")
+
+    for _ in range(2):
+        with pytest.raises(ValueError, match="declined"):
+            workers["w"].work(pay)
+    assert account.peek() == 200
+
+
+def test_a_keyed_caller_that_retries_makes_the_same_call(island, workers, account):
+    def pay(island, account):
+        account.deposit(100)
+        if not island.counter("fixed").value():
+            raise ValueError("declined")
+
+    work = workers["w"].work.options(idempotency_key="order", idempotency_ttl_ms=9 * HOUR_MS)
+    with pytest.raises(ValueError, match="declined"):
+        work(pay)
+    island.advance(8 * HOUR_MS)
+    island.counter("fixed").increment()
+    work(pay)
+    assert account.peek() == 100
+
+
+def test_the_calls_of_a_failed_callee_are_not_repeated(island, workers):
+    def order(island, account):
+        with suppress(ValueError):
+            account.count_and_fail()
+        fail_until(3)
+        return "done"
+
+    assert handle(island, workers, order) == "done"
+    assert island.counter("n").value() == 1
+
+
+@pytest.mark.parametrize("is_loaded", [False, True])
+def test_a_retried_message_polls_fresh_results(island, workers, account, is_loaded):
+    def wait_for_funds(island, account):
+        if not (balance := account.peek()):
+            raise RuntimeError("not yet")
+        return balance
+
+    if is_loaded:
+        account.deposit(0)
+        island.kill_hosts()
+    workers["w"].work.send(wait_for_funds)
+    island.advance(0)
+    account.deposit(5)
+    island.advance(HOUR_MS)
+    assert workers["w"].get() == 5
+
+
+def test_a_rerun_takes_the_path_that_led_to_its_writes(island, workers, account):
+    def top_up_and_pay(island, account):
+        if account.peek() == 0:
+            account.deposit(30)
+        try:
+            account.withdraw(100)
+        except ValueError:
+            account.deposit(100)
+            account.withdraw(100)
+        account.deposit(100)
+        fail_until(3)
+        return "done"
+
+    assert handle(island, workers, top_up_and_pay) == "done"
+    assert account.peek() == 130
+
+
+def test_an_overwrite_does_not_undo_the_calls_after_it(island, workers):
+    def reset(island, account):
+        if context().attempt == 2:  # as if its calls were made in another order
+            island.map("m").put("other", 1)
+        island.map("m").put("k", 5)
+        island.map("m").increment("k")
+        fail_until(2)
+
+    handle(island, workers, reset)
+    assert island.map("m").get("k") == 6
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_queue_is_refilled_with_other_rows(island, workers, is_batch):
+    def refill(island, account):
+        jobs = island.queue("jobs")
+        rows = ["b", "c"] if context().attempt == 1 else ["a", "b", "d"]
+        jobs.clear()
+        jobs.put_many(rows) if is_batch else [jobs.put(row) for row in rows]
+        fail_until(2)
+
+    handle(island, workers, refill)
+    assert [value for _, value, *_ in island.queue("jobs").peek(9)] == ["a", "b", "d"]
+
+
+def test_a_queue_that_others_have_used_is_not_cleared_again(island, workers):
+    def refill(island, account):
+        island.queue("jobs").clear()
+        island.queue("jobs").put_many(["a", "b"])
+        fail_until(2)
+
+    workers["w"].work.send(refill)
+    island.advance(0)
+    jobs = island.queue("jobs")
+    with jobs.taking():
+        jobs.put("c")
+    island.advance(HOUR_MS)
+    assert [value for _, value, *_ in jobs.peek(9)] == ["b", "c"]
+
+
+def test_a_rerun_with_other_data_leaves_only_its_own(island, workers):
+    def refresh(island, account):
+        attempt = context().attempt
+        island.list("rows").clear()
+        island.list("rows").append(attempt)
+        island.map("cache").delete_prefix("row")
+        island.map("cache").put(f"row {attempt}", 1)
+        island.map("status").put("job", f"attempt {attempt}")
+        island.map("status").put("job", "done")
+        fail_until(3)
+
+    handle(island, workers, refresh)
+    assert (island.list("rows").size(), island.map("cache").count()) == (1, 1)
+    assert island.map("status").get("job") == "done"
+
+
+def test_a_refund_gives_the_next_attempt_new_keys(island, workers, account):
+    def order(island, account):
+        account.deposit(100)
+        island.counter("orders").increment()
+        try:
+            fail_until(3)
+        except RuntimeError:
+            account.withdraw(100)
+            island.counter("errors").increment()
+            raise
+        return "done"
+
+    assert handle(island, workers, order) == "done"
+    balance, ids = account.get()
+    assert (balance, len(set(ids))) == (100, 3)
+    assert (island.counter("orders").value(), island.counter("errors").value()) == (1, 2)
+
+
+def test_a_gauge_returns_to_zero(island, workers):
+    def work(island, account):
+        island.counter("busy").increment()
+        try:
+            fail_until(3)
+        finally:
+            island.counter("busy").increment(-1)
+        return "done"
+
+    assert handle(island, workers, work) == "done"
+    assert island.counter("busy").value() == 0
+
+
+def test_a_kill_after_a_refund_never_leaves_an_order_unpaid(island, workers, account):
+    def order(island, account):
+        from tests.durable import outside
+
+        account.deposit(100)
+        try:
+            if not outside.event("paused").is_set():
+                raise RuntimeError("no stock")
+        except RuntimeError:
+            account.withdraw(100)
+            pause_once()
+            raise
+        return "shipped"
+
+    workers["w"].work.send(order)
+    kill_at_pause(island)
+    island.advance(HOUR_MS)
+    (letter,) = workers.dead()
+    assert "IdempotencyConflict" in letter.error
+    workers.revive()
+    island.advance(HOUR_MS)
+    assert (workers["w"].get(), account.peek()) == ("shipped", 100)
+
+
+def test_an_old_attempt_makes_no_more_calls(island, workers, account):
+    def pay(island, account):
+        from tests.durable import outside
+
+        is_first = not outside.event("paused").is_set()
+        pause_once()
+        try:
+            account.deposit(100)
+            island.counter("n").increment()
+        finally:
+            if is_first:
+                outside.event("over").set()
+
+    workers["w"].work.send(pay)
+    kill_at_pause(island)
+    island.advance(HOUR_MS)
+    outside.release("paused")
+    outside.wait("over")
+    assert (account.peek(), island.counter("n").value()) == (100, 1)
+
+
+class Incomparable:
+    """Can be pickled, but has no digest."""
+
+    def __reduce__(self):
+        import inspect
+
+        if any("call_keys" in frame.filename for frame in inspect.stack(0)):
+            raise TypeError("cannot be compared")
+        return int, ()
+
+
+@pytest.mark.parametrize("error", ["TooLarge", "InvalidArguments"])
+def test_only_a_rerun_is_refused_a_call_without_a_key(island, workers, account, monkeypatch, error):
+    monkeypatch.setattr(call_keys, "MAX_KEYS", 2)
+
+    def pay(island, account):
+        for _ in range(4):
+            account.deposit(1, None if error == "TooLarge" else Incomparable())
+        fail_until(2)
+
+    assert handle(island, workers, pay) is None
+    (letter,) = workers.dead()
+    assert error in letter.error
+    balance, ids = account.get()
+    assert (balance, len(set(ids))) == (4, 4)
+
+
+def test_a_full_key_table_refuses_no_call(island, workers, account, monkeypatch):
+    monkeypatch.setattr("paxos_ray.machines.replica.idempotency.CAPACITY_BYTES", 0)
+    workers["w"].work(lambda island, account: (account.deposit(1), account.count()))
+    assert (account.peek(), island.counter("n").value()) == (1, 1)
+
+
+@pytest.mark.parametrize("method", ["work", "in_step"])
+def test_handles_keep_their_keys_in_other_threads(island, workers, account, method):
+    def count(island, account):
+        counter = island.counter("n")
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(lambda _: (counter.increment(), account.deposit(1)), range(20)))
+            pool.submit(lambda: island.queue("jobs").put("ship")).result()
+        pause_once()
+
+    done = getattr(workers["w"], method).remote(count)
+    kill_at_pause(island)
+    done.result(SOON_S)
+    assert (island.counter("n").value(), account.peek()) == (20, 20)
+    assert island.queue("jobs").ready() == 1
+
+
+@pytest.mark.parametrize("method", ["work", "in_step"])
+def test_a_thread_that_outlives_its_code_can_still_call(island, workers, account, method):
+    def start(island, account):
+        from tests.durable import outside
+
+        def later():
+            outside.hold("later")
+            account.deposit(1)
+            account.deposit(1)
+            outside.event("called").set()
+
+        account.deposit(1)
+        threading.Thread(target=later).start()
+
+    getattr(workers["w"], method)(start)
+    outside.release("later")
+    outside.wait("called")
+    assert account.peek() == 3
