@@ -5,6 +5,7 @@ arguments in every attempt (except in `Refill`), and makes no call that the guid
 key. No handler swallows the transient error.
 """
 
+import warnings
 from collections import Counter
 from collections.abc import Collection
 from typing import NamedTuple
@@ -163,5 +164,8 @@ def search(stage: Stage, sample: Sample, *, shrinks: bool = True) -> Counter[str
     def check_program(program: Statement) -> None:
         counts.update(programs=1, trials=check(stage, program))
 
-    check_program()
+    with warnings.catch_warnings():
+        # Hypothesis blames the strategy if a host's thread draws a delay in the meantime.
+        warnings.filterwarnings("ignore", "Do not use the `random` module")
+        check_program()
     return counts
