@@ -427,10 +427,14 @@ class ReportWaits(Request[tuple[Any, ...]], entry=HOST_ENTRY, is_forwarded=True)
 
     By default, the response lists only waits that can prove a deadlock. With `is_complete`, it also
     lists waits for replies and output, and the waits of undo steps.
+
+    With `stopped_in`, it instead describes the cancelled attempts of the run with that ID: its ID
+    is empty if none is still running, and it lists no waits while any does work of its own.
     """
 
     key: str
     is_complete: bool = False
+    stopped_in: str = ""
 
 
 class ReadOrigin(Request[Origin], entry=STARTER_ENTRY):

@@ -12,6 +12,8 @@ def host_handlers(service: HostService) -> Handlers:
     """Return the handlers for a host on Ray or in a thread. They work in any event loop."""
 
     async def report_waits(request: ReportWaits) -> Fields:
+        if request.stopped_in:
+            return service.stopped_waits(request.key, request.stopped_in).plain()
         waits = service.fresh_waits(request.key, request.is_complete)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(waits, shared_loop()))
 

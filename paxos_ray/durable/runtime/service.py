@@ -276,6 +276,14 @@ class HostService:
             waits = waits._replace(targets=await all_targets(self._client, self._name, attempts))
         return waits.plain()
 
+    def stopped_waits(self, key: str, run_id: str) -> Awaited:
+        """Respond to `ReportWaits` about a run's stopped attempts."""
+        with self._lock:
+            stopped = list(self.host.turns.runs.steps.stopped.of_actor(key))
+        waits = [awaited_runs_of(attempt) for attempt in stopped if attempt.run_id == run_id]
+        targets = [target for each in waits for target in each] if all(waits) else []
+        return Awaited(run_id if waits else "", targets)
+
     def note_waits(self, name: Fields, targets: list[Plain[ActorName]]) -> bool:
         """Record a report from the process with this `AttemptName`. See `process_waits`."""
         for attempt in self._attempts_of(AttemptName._make(name).key):

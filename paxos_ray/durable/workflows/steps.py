@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, SupportsIndex
 from zlib import crc32
 
 from paxos_ray.client.home import IslandId
+from paxos_ray.client.response import Response
 from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.workflows.attempts.first_arguments import FirstArguments
 from paxos_ray.durable.workflows.attempts.retry_on import no_retry_reason
@@ -87,6 +88,48 @@ class DetachedCallees:
 
     open: Callees = field(default_factory=dict)
     seen: set[tuple[Any, ...]] = field(default_factory=set)
+
+
+@dataclass(slots=True)
+class WatchedWork:
+    """The work that a run's undo steps wait for only while it is busy. See `busy_callees`."""
+
+    callees: dict[Callee, None] = field(default_factory=dict)
+    dropped: Callees = field(default_factory=dict)
+    """The callees that steps with a result did not see finish. Only the run's own work counts."""
+    searches_wanted: int = 0
+    """Increases whenever one of the run's children may have failed or been cancelled."""
+    searches_done: int = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether an undo has nothing to check."""
+        return not (self.callees or self.dropped or self.searches_wanted > self.searches_done)
+
+    def add(self, callee: Callee) -> None:
+        """Watch a run or a request."""
+        self.callees[callee] = None
+
+    def add_ended(self, callee: Callee) -> None:
+        """Watch what may be left of a callee that an undo has waited for."""
+        if callee.run_id:
+            self.add(callee)
+        else:  # the call may have started a child
+            self.searches_wanted += 1
+
+    def drop(self, callees: Callees) -> None:
+        """Add callees to `dropped`. A call stays there only until it is answered."""
+        self.dropped |= callees
+        for wait in callees:
+            if isinstance(wait, Response):
+                self.searches_wanted += 1
+                wait.when_done(partial(self.dropped.pop, wait, None))
+
+    def clear(self) -> None:
+        """Stop watching, because the user has released the undo."""
+        self.callees.clear()
+        self.dropped.clear()
+        self.searches_done = self.searches_wanted
 
 
 class StepOptions(NamedTuple):
@@ -207,6 +250,8 @@ class Step:
     """For an undo: the callees that it does not wait for, although later undos do."""
     overdue: Sequence[SignalWait] = ()
     """For an undo: the waits that make callees `exempt` for as long as they last."""
+    has_watched: bool = False
+    """For an undo: whether an attempt has found that none of the `WatchedWork` is busy."""
     dropped: Sequence[Callee] = ()
     """For an undo: callees from `UndoSteps.dropped`, which only cause a warning."""
 
@@ -406,6 +451,10 @@ class Attempt:
     has_had_callees: bool = False
     awaited: Sequence[Callees] = ()
     """For an undo: the callees of the run's earlier attempts."""
+    watched: WatchedWork | None = None
+    """For an undo: the work that it waits for while that work is busy."""
+    busy: Callees = field(default_factory=dict)
+    """For an undo: the part of `awaited` that holds the `watched` callee that is busy now."""
     unawaited: Sequence[ForeignCallees] = ()
     """For an undo: the `foreign_callees` of the run's earlier attempts."""
     passed_runs: frozenset[Callee] = frozenset()
@@ -424,6 +473,11 @@ class Attempt:
         """The first callee that this undo is still waiting for. Thread-safe."""
         callees = (each for callees in self.awaited for each in callees.copy().values())
         return next((each for each in callees if not self.step.skips(each)), None)
+
+    @property
+    def watches(self) -> bool:
+        """Whether this undo must check the `watched` work. A cancellation is meant to end it."""
+        return not (self.watched is None or self.watched.is_empty or self.step.cancels_run)
 
     def is_released_by(self, undo: Attempt) -> bool:
         """Return whether this attempt only waits for runs that the undo is meant to end."""

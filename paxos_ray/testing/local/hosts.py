@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, override
 
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.durable.runtime.steps.busy_callees import BusyCheck
 from paxos_ray.durable.runtime.steps.callee_waits import is_circular
 from paxos_ray.durable.runtime.steps.open_callees import GONE, signal_wait_of
 from paxos_ray.local.hosts import UNSETTLED_POLL_INTERVAL_S, LocalHosts
@@ -123,6 +124,11 @@ class WatchedHosts(LocalHosts):
         for service in self._services.values():
             for undo in service.following_undos():
                 callee = undo.awaited_callee
+                if callee in undo.busy:
+                    first = BusyCheck(client, service.name, undo).first()
+                    if asyncio.run_coroutine_threadsafe(first, shared_loop()).result() != callee:
+                        return True
+                    continue
                 if callee is None:
                     if "detached" not in self._groups().get(service.name, ()):
                         return True

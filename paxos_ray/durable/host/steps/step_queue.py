@@ -294,6 +294,8 @@ class StepQueue:
         if len(chosen) == 1 and chosen[0] in behind:
             for callees in chosen[0].awaited:
                 callees.clear()
+            if chosen[0].watched is not None:
+                chosen[0].watched.clear()
         elif len(chosen) == 1 and chosen[0] in undos:
             self.stopped.let_undo_begin(chosen[0])
         elif len(chosen) == 1:

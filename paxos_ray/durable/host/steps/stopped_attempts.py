@@ -129,7 +129,8 @@ class StoppedAttempts:
             awaited = [each for each in run.to_undo if not each.is_released_by(attempt)]
         if awaited:
             run.undos[attempt] = dict.fromkeys(awaited)
-            attempt.follows_process |= bool(attempt.step.overdue)  # to check those again afterward
+            # It checks these again afterward.
+            attempt.follows_process |= bool(attempt.step.overdue) or attempt.watches
             for earlier in awaited:
                 earlier.overtaker = ""
                 run.to_overtake.pop(earlier, None)

@@ -25,6 +25,7 @@ from paxos_ray.durable.runtime.detached.attempt_watch import AttemptWatch, name_
 from paxos_ray.durable.runtime.import_waits import FIRST_DELAY_S
 from paxos_ray.durable.runtime.runner import Runner
 from paxos_ray.durable.runtime.step_processes import NO_IMPORT, OTHER_FILES, StepJob, StepProcesses
+from paxos_ray.durable.runtime.steps.busy_callees import await_watched
 from paxos_ray.durable.runtime.steps.callee_waits import (
     Advise,
     await_callees,
@@ -131,12 +132,16 @@ class DetachedSteps:
             attempt.reads_callees = True
         if attempt.reads_callees:
             await read_detached_callees(self._client, self._runner.name, attempt)
-        if not (attempt.is_detached and attempt.step.options.limit):  # it would keep its permit
+        keeps_permit = attempt.is_detached and attempt.step.options.limit
+        if not keeps_permit:
             await recheck_overdue(self._client, self._runner, attempt)
         only_waits = attempt.step.options.detached and not attempt.is_detached
         if only_waits or attempt.awaited_callee is not None:
             self._release(attempt)
         await await_callees(self._client, self._runner, attempt, self._advise)
+        if attempt.watches and not (keeps_permit and attempt.step.has_watched):
+            group = self._runner.name
+            await await_watched(self._client, group, attempt, self._advise, self._release)
         if attempt.is_detached and not attempt.is_adopted:  # its process does not know them
             await warn_of_dropped(self._client, self._runner, attempt)
         # For a detached attempt, `watch.outcome` waits for the earlier processes.

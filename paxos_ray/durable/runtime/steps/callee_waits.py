@@ -167,12 +167,16 @@ async def _end_of(client: Client, wait: object, dependency: Dependency) -> None:
             await response
 
 
-async def _await_reply(client: Client, dependency: Dependency) -> None:
-    send = partial(ask_island, client)
-    # The request may still be in flight. A read could overtake it, but this write cannot.
+async def flush_request(client: Client, dependency: Dependency) -> None:
+    """Wait for a request that may be in flight. A read could overtake it, but a write cannot."""
     gateways = own_gateways.get(client.island_id, {}).copy().values()
     for sender in (*(each for each in gateways if each.writing and not each.closed), client):
         await dependency.take_failure_if_parent(partial(ask_island, sender))
+
+
+async def _await_reply(client: Client, dependency: Dependency) -> None:
+    send = partial(ask_island, client)
+    await flush_request(client, dependency)
     read = partial(reply_to_request, client, dependency.run, dependency.callee.request_key)
     await taken_reply(dependency, send, read)
 

@@ -40,7 +40,7 @@ _DROPPED_WARNING: Final = (
 
 async def signal_wait_of(client: Client, undo: Attempt, callee: Callee) -> SignalWait | None:
     """Return the wait of the callee's run, or of a run that it follows, for a signal or request."""
-    if (record := await _open_run(client, callee)) is None:
+    if (record := await open_run(client, callee)) is None:
         return None
     if not (signals := _signals_of(record)):
         return await _indirect_wait(client, callee)
@@ -58,7 +58,7 @@ async def _indirect_wait(client: Client, callee: Callee) -> SignalWait | None:
     with suppress(Exception):  # a host did not respond, and the search is repeated later
         async with asyncio.timeout(_SEARCH_TIMEOUT_S), aclosing(waits):
             async for (*_, (group, key, _)), targets in waits:
-                record = None if targets else await _open_run(client, Callee(group, key))
+                record = None if targets else await open_run(client, Callee(group, key))
                 if record is not None and (signals := _signals_of(record)):
                     return SignalWait(callee, Callee(group, key, record.id), signals, inf)
     return None
@@ -80,7 +80,7 @@ async def recheck_overdue(client: Client, runner: Runner, undo: Attempt) -> None
 async def warn_of_dropped(client: Client, runner: Runner, undo: Attempt) -> None:
     """Warn if one of an undo's `dropped` callees is still open."""
     dropped = undo.step.dropped
-    reads = (_open_run(client, callee) for callee in dropped)
+    reads = (open_run(client, callee) for callee in dropped)
     records = await asyncio.gather(*reads, return_exceptions=True)  # no error may fail the undo
     for callee, record in zip(dropped, records, strict=True):
         if isinstance(record, RunRecord):
@@ -88,7 +88,7 @@ async def warn_of_dropped(client: Client, runner: Runner, undo: Attempt) -> None
             runner.report_mistake(key, undo.run_id, _DROPPED_WARNING, undo.method, callee)
 
 
-async def _open_run(client: Client, callee: Callee) -> RunRecord | None:
+async def open_run(client: Client, callee: Callee) -> RunRecord | None:
     """Return the run that an unfinished callee depends on. A call depends on its actor's run."""
     group, key, id = callee.run
     with suppress(*GONE):

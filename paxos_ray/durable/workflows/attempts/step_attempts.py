@@ -79,6 +79,7 @@ class StepAttempts:
             or step.key in self._ever_detached
             or (step.options.undo and self._may_have_processes)
             or any(attempt.awaited)
+            or attempt.watches
         ):
             attempt.follows_process = True
         return attempt
@@ -211,6 +212,8 @@ class StepAttempts:
                 step.attempt.passed_runs = runs_passed_to(step)
             if not step.cancels_run:
                 step.dropped = (*step.dropped, *self._undos.take_dropped())
+            step.attempt.watched = self._undos.watched
+            step.attempt.awaited.append(step.attempt.busy)
         effects.begin.append(step.attempt)
         self.under_way += 1
         return step.attempt

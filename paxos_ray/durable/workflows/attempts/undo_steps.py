@@ -14,7 +14,7 @@ from paxos_ray.durable.workflows.client.request_names import request_key
 from paxos_ray.durable.workflows.journal import VERSION
 from paxos_ray.durable.workflows.replay.step_identity import objects_in
 from paxos_ray.durable.workflows.run import Run
-from paxos_ray.durable.workflows.steps import Attempt, Callees, ForeignCallees, Step
+from paxos_ray.durable.workflows.steps import Attempt, Callees, ForeignCallees, Step, WatchedWork
 from paxos_ray.handles.idempotency import DEFAULT_TTL_MS, IdempotencyKey
 from paxos_ray.machines.actors.schema.holders import with_holder
 from paxos_ray.machines.actors.schema.keys import encode_key
@@ -43,6 +43,7 @@ class UndoSteps:
         """The callees on other islands of attempts that ended without a result, by step."""
         self.dropped: dict[Callee, None] = {}
         """The runs and requests that steps with a result did not see finish, oldest first."""
+        self.watched = WatchedWork()
         self.unrecorded: list[tuple[str, ...]] = []
         """The callees to record in the next `Entry.callees`."""
 
@@ -87,7 +88,8 @@ class UndoSteps:
     def delays(self, undo: Step) -> bool:
         """Return whether an undo step starting now must wait for any callee."""
         callees = (each for callees in self.awaited() for each in callees.copy().values())
-        return not all(map(undo.skips, callees))
+        watches = not (self.watched.is_empty or undo.has_watched or undo.cancels_run)
+        return watches or not all(map(undo.skips, callees))
 
     def unawaited(self) -> list[ForeignCallees]:
         """Return the callees that an undo step starting now may overtake."""

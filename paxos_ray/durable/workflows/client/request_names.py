@@ -18,6 +18,7 @@ REQUEST_MARK: Final = "\x00request\x00"
 """The prefix of a request's signal name, followed by the request name, a NUL and the ID."""
 
 _AWAITED: Final = re.compile(r"""the ((?:signal|request) (['"])(?:(?!\2)[^\\]|\\.)*\2)(?:, |$)""")
+_OPEN_STEP: Final = re.compile(r"the next attempt at |waits? for the limit ")
 
 
 def queue_name(name: str) -> str:
@@ -73,3 +74,8 @@ def only_signals_in(waits_for: str) -> str:
     """
     signals = [match[1] for match in _AWAITED.finditer(waits_for)]
     return "" if _AWAITED.sub("", waits_for) else " or ".join(signals)
+
+
+def has_steps_in(waits_for: str) -> bool:
+    """Return whether a waiting run has a step that awaits its next attempt or its limit."""
+    return _OPEN_STEP.search(_AWAITED.sub("", waits_for).partition(";")[0]) is not None
