@@ -101,9 +101,8 @@ class StoppedAttempts:
             self._release([successor])
         run.to_overtake.pop(attempt, None)
         self._stop_awaiting(run, attempt)
-        has_outlasted_run = attempt.actor.run is None or attempt.actor.run.id != attempt.run_id
         has_completed = outcome.kind == RESULT or attempt.has_late_thread
-        if has_completed and (attempt.overtaker or has_outlasted_run):
+        if has_completed and attempt.overtaker:
             self._warn(attempt, attempt.overtaker)
         self._end_grace(run, attempt)
 

@@ -129,6 +129,8 @@ async def _await_each(client: Client, runner: Runner, undo: Attempt, advise: Adv
                 for task in tasks:
                     task.cancel()
             if not undo.step.skips(callee):
+                if done and undo.watched is not None:
+                    undo.watched.add_ended(callee)
                 callees.pop(wait, None)
             advise(undo, "")
 

@@ -50,6 +50,9 @@ class StepAttempts:
         self._with_checkpoint = history.with_checkpoint
         self._ever_detached = history.ever_detached
         self._may_have_processes = bool(history.ever_detached) or has_continued
+        # The journal does not list a called child whose error a step has received.
+        if any(entry.error or entry.stopped for entry in history.entries):
+            self._undos.watched.searches_wanted += 1
 
     def restore_counts(self, step: Step) -> None:
         """Restore the attempt counts of a step that the method just called."""

@@ -63,6 +63,8 @@ class UndoSteps:
             return
         if not attempt.has_had_callees and step.target.is_repeatable:
             _add_only_callee(attempt)
+        if attempt.has_had_callees or attempt.is_detached:
+            self.watched.searches_wanted += 1
         self.foreign_callees.setdefault(step.key, []).append(attempt.foreign_callees)
         self.callees.setdefault(step.key, []).append(attempt.callees)
         callees = dict.fromkeys(attempt.callees.copy().values())
@@ -106,6 +108,7 @@ class UndoSteps:
         if getattr(function, "__func__", None) in (Run.cancel, Run.cancel_async):
             undo.cancels_run = True
             undo.exempt = frozenset([_callee_for(function.__self__)])
+            self.watched.add(_callee_for(function.__self__))
         for step in reversed(self._open_steps.values()):
             if step.is_before_undo:  # all earlier steps are marked too
                 break

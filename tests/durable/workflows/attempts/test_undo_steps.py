@@ -254,10 +254,6 @@ class Hotel:
         outside.release("hotel")
         await paxos_ray.step(self.reserve)
 
-    @paxos_ray.workflow
-    async def book_in_thread(self):
-        await paxos_ray.step(self.reserve)
-
 
 CHILDREN = {
     "timeout_s": "await booking.options(timeout_s=1)(x.book)",
@@ -336,17 +332,6 @@ def test_an_undo_waits_for_a_call_from_before_its_host(island, start):
     other.signal("go")
     reaches(run, "failed")
     assert outside.notes[-1] == "unbook"
-
-
-def test_a_thread_that_outlasts_a_cancelled_child_causes_a_warning(island, start, caplog):
-    hotel = island.actors("hotels", Hotel)["h"]
-    run = start("await step(x.book_in_thread)", hotel)
-    outside.wait("hotel")
-    (child,) = run.children()
-    child.cancel()
-    reaches(run, "failed")
-    outside.release("hotel")
-    assert f"its parent {run.id!r}" in until(lambda: warnings_in(caplog))[0]
 
 
 DETACHED_WAITS = {"call": "x.book()", "result": "x.book.start().result()"}
