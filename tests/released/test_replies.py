@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from paxos_ray import testing
+from paxos_ray.durable.runtime.steps.busy_callees import BusyCheck
 from paxos_ray.durable.workflows.client import asking
 from tests.released import groups, guests
 from tests.released.replies import FILE, STEPS_FILE
@@ -50,9 +51,15 @@ def test_a_stored_rejection_is_requested_again_and_a_stored_undo_waits_for_its_r
         assert desks.run("e", "r").result(SOON_S) == "undone"
 
 
-def test_an_undo_warns_about_the_callee_in_a_stored_result(caplog, source_of):
+def test_an_undo_checks_the_callee_in_a_stored_result(monkeypatch, source_of):
+    checked = []
+
+    async def note_check(_, callee):
+        checked.append(str(callee))
+
+    monkeypatch.setattr(BusyCheck, "_is_busy", note_check)
     with testing.island() as island:
         run = groups.resume(island, guests.FILE, source_of(guests.FILE).Guest).run("ann", "r")
         run.signal("go")
         assert run.result(SOON_S) == "undone"
-    assert "the run 'r' of guests['hotel'] is still open" in caplog.text
+    assert checked == ["a request to the run 'r' of guests['hotel']"]

@@ -31,7 +31,7 @@ from paxos_ray.durable.runtime.steps.callee_waits import (
     await_callees,
     read_detached_callees,
 )
-from paxos_ray.durable.runtime.steps.open_callees import recheck_overdue, warn_of_dropped
+from paxos_ray.durable.runtime.steps.open_callees import recheck_overdue
 from paxos_ray.durable.workflows.diagnostics.other_islands import warn_of_overtaking
 from paxos_ray.durable.workflows.journal import Entry
 from paxos_ray.durable.workflows.processes import Process
@@ -142,8 +142,6 @@ class DetachedSteps:
         if attempt.watches and not (keeps_permit and attempt.step.has_watched):
             group = self._runner.name
             await await_watched(self._client, group, attempt, self._advise, self._release)
-        if attempt.is_detached and not attempt.is_adopted:  # its process does not know them
-            await warn_of_dropped(self._client, self._runner, attempt)
         # For a detached attempt, `watch.outcome` waits for the earlier processes.
         if not attempt.is_detached and not attempt.reads_callees:
             await watch.await_processes()

@@ -130,8 +130,9 @@ class StepAttempts:
             if step.is_new:
                 effects.spent_keys += attempt.keys
                 effects.size += ITEM_BYTES * len(attempt.keys)
-            if entry.callees or step.key in self._undos.callees:
-                self._undos.forget(step.key, entry.callees)
+            has_callees = entry.callees or attempt.callees or step.key in self._undos.callees
+            if has_callees and not step.options.undo:
+                self._undos.forget(attempt, entry.callees)
             self.let_go(step, bool(attempt.keys) or not step.is_new, effects)
             return entry
         if entry.kind == journal.PUT_BACK:
@@ -213,8 +214,6 @@ class StepAttempts:
                 step.attempt.awaited.append(self._detached_callees.open)
             if step.attempt.awaited:
                 step.attempt.passed_runs = runs_passed_to(step)
-            if not step.cancels_run:
-                step.dropped = (*step.dropped, *self._undos.take_dropped())
             step.attempt.watched = self._undos.watched
             step.attempt.awaited.append(step.attempt.busy)
         effects.begin.append(step.attempt)

@@ -3,10 +3,10 @@
 This is half of the rule "undo waits". `StoppedAttempts` implements the other half.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from itertools import islice, starmap, takewhile
-from typing import Any, Final
+from itertools import starmap, takewhile
+from typing import Any
 
 from paxos_ray.durable.calling.context_base import context_id, id_of_call
 from paxos_ray.durable.calling.large_values import RunName
@@ -21,8 +21,6 @@ from paxos_ray.machines.actors.schema.keys import encode_key
 from paxos_ray.machines.actors.schema.step_rows import Callee
 from paxos_ray.machines.context import current_context
 from paxos_ray.wire.errors import PaxosError
-
-_MAX_DROPPED_CHECKS: Final = 1_000  # each costs a read
 
 
 class UndoSteps:
@@ -41,15 +39,13 @@ class UndoSteps:
         """The callees of attempts that ended without a result, by step."""
         self.foreign_callees: dict[str, list[ForeignCallees]] = {}
         """The callees on other islands of attempts that ended without a result, by step."""
-        self.dropped: dict[Callee, None] = {}
-        """The runs and requests that steps with a result did not see finish, oldest first."""
         self.watched = WatchedWork()
         self.unrecorded: list[tuple[str, ...]] = []
         """The callees to record in the next `Entry.callees`."""
 
     def restore(self, recorded: Mapping[str, list[list[str]]], dropped: list[list[str]]) -> None:
         """See `History.callees` and `History.dropped_callees`."""
-        self._drop(starmap(Callee, dropped))
+        self.watched.drop({each: each for each in starmap(Callee, dropped)})
         for key, rows in recorded.items():
             self.callees[key] = [{each: each for each in starmap(Callee, rows)}]
 
@@ -70,22 +66,14 @@ class UndoSteps:
         callees = dict.fromkeys(attempt.callees.copy().values())
         self.unrecorded += [(step.key, *each) for each in callees]
 
-    def forget(self, key: str, rows: tuple[tuple[str, ...], ...]) -> None:
+    def forget(self, attempt: Attempt, rows: tuple[tuple[str, ...], ...]) -> None:
         """Drop the callees of a step that has a result, whose `Entry.callees` are `rows`."""
-        for callees in self.callees.pop(key, ()):
-            self._drop(callees.copy().values())
-        self._drop(Callee(*callee) for _, *callee in rows)
+        key = attempt.step.key
+        recorded: Callees = {each: each for each in (Callee(*callee) for _, *callee in rows)}
+        for callees in (*self.callees.pop(key, ()), attempt.callees, recorded):
+            self.watched.drop(callees.copy())
         self.unrecorded += rows
         self.foreign_callees.pop(key, None)
-
-    def _drop(self, callees: Iterable[Callee]) -> None:
-        self.dropped |= {callee: None for callee in callees if callee.run_id}
-
-    def take_dropped(self) -> list[Callee]:
-        """Clear `dropped`, and return the callees that an undo step starting now should check."""
-        latest = list(islice(reversed(self.dropped), _MAX_DROPPED_CHECKS))
-        self.dropped.clear()
-        return latest
 
     def delays(self, undo: Step) -> bool:
         """Return whether an undo step starting now must wait for any callee."""

@@ -290,8 +290,8 @@ def test_the_status_names_the_run_that_a_call_waits_for(island, book):
         slow("try_result", {}, DETACHED),
     ],
 )
-def test_an_undo_warns_about_a_run_whose_timeout_a_step_caught(
-    island, book, caplog, way, options, undo_options, is_killed
+def test_after_a_caught_timeout_an_undo_skips_a_run_that_waits_for_a_signal(
+    island, book, way, options, undo_options, is_killed
 ):
     run, child = book(way, ["unbook"], options, undo_options, pauses=True)
     reaches(run, "waiting")
@@ -300,17 +300,4 @@ def test_an_undo_warns_about_a_run_whose_timeout_a_step_caught(
     run.signal("continue")
     run.result(SOON_S)
     assert outside.notes == ["unbooked"]
-    assert f"the run {child.id!r} of hotels[0] is still open" in caplog.text
-
-
-@pytest.mark.parametrize("way", ["try_asking", "try_result"])
-@pytest.mark.parametrize("undo", ["unbook", "cancel"])
-def test_there_is_no_warning_if_that_run_ends_or_is_cancelled(book, caplog, way, undo):
-    run, child = book(way, [undo], pauses=True)
-    reaches(run, "waiting")
-    if undo == "unbook":
-        child.signal("approval")
-        child.result(SOON_S)
-    run.signal("continue")
-    run.result(SOON_S)
-    assert "is still open" not in caplog.text
+    assert child.status().state == "waiting"
