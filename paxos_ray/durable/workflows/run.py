@@ -453,10 +453,13 @@ class Run[R](Identified):
           signals for `grace_s`, an undo that cancels another run stops waiting for it, and an undo
           that takes it as an argument stops waiting for its reply.
 
-        Nothing waits for a run that a step only started, signalled or followed, that a step's Ray
-        task waited for, or that a step gave up on before it returned normally. In the last case, an
-        undo logs a warning. Messages and run starts never wait, so use a step to undo work. A
-        thread blocked in `child.result()` delays cleanup, so wait with `step(child.result)`
+        Later undos also wait while a cancelled or failed child, or one of its descendants, is
+        queued or has a step running. The same applies to a run that an undo cancelled with this
+        method, and to a child, request or call that a step left open when it returned.
+
+        Nothing waits for any other run that a step only started, signalled or followed, or that a
+        step's Ray task waited for. Messages and run starts never wait, so use a step to undo work.
+        A thread blocked in `child.result()` delays cleanup, so wait with `step(child.result)`
         instead.
 
         #### Cancelling children
@@ -472,8 +475,8 @@ class Run[R](Identified):
         retried, or if it catches its cancellation and continues as new.
 
         A parent does not wait for its cancelled children. To wait for one, use `step(child.result)`
-        and catch `RunCancelled`. A child can still end while one of its step threads is running, in
-        which case its host logs a warning. For this reason, let each child undo its own work.
+        and catch `RunCancelled`. A child can still end while one of its step threads is running, so
+        mark the steps that undo its work with `undo=True`.
         """
         return finish(self._blocking.cancel(force, children))
 
