@@ -123,6 +123,8 @@ class LargeMap:
         try:
             self._send(packed, deadline)
         except StorageError as error:
+            if self.idempotency_key and self.idempotency_key.on_sent:
+                self.idempotency_key.on_sent(None)
             refused = f"{key!r} ({packed.content.size:,} bytes) was not put into {self!r}"
             advice = "make room, or delete other values and wait a minute"
             raise StorageError(error.path, f"{error.why}, so {refused}: {advice}") from None

@@ -429,9 +429,12 @@ class Queue[V = Any](GrantingHandle):
 
         Each attempt's response is appended to `responses`.
         """
+        key = self.idempotency_key
+        # A refusal frees an automatic key for an equal call, so only the last attempt's counts.
+        keyed = call.keyed(key and key._replace(on_sent=None))
 
         def attempt() -> Steps[Any]:
-            response = yield from send(call.keyed(self.idempotency_key), *arguments)
+            response = yield from send(keyed, *arguments)
             responses.append(response)
             try:
                 return (yield from answer_to(response))
@@ -446,7 +449,11 @@ class Queue[V = Any](GrantingHandle):
                 ) from None
 
         message = "the queue was still full when the timeout expired; nothing was put"
-        return (yield from retry_on_event(self, "room", attempt, message))
+        try:
+            return (yield from retry_on_event(self, "room", attempt, message))
+        finally:
+            if key is not None and key.on_sent is not None:
+                key.on_sent(responses[-1] if responses else None)
 
     def _join(self) -> Steps[bool]:
         def attempt() -> Steps[bool | None]:

@@ -36,7 +36,7 @@ from paxos_ray.durable.data.protocol import (
     WireCall,
 )
 from paxos_ray.machines.actors.calls import Store, query_of
-from paxos_ray.machines.errors import TurnCancelled
+from paxos_ray.machines.errors import MachineError, TurnCancelled
 from paxos_ray.machines.standard.backlog import BacklogCounts
 
 __all__ = ["Call", "PendingCalls"]
@@ -213,6 +213,7 @@ class PendingCalls:
                 call.on_duplicate()
             call.response.set_result(run_id)
         else:
+            call.response.note_refusal(isinstance(error, MachineError))
             call.response.set_error(error)
 
     def _fail(self, calls: list[Call], error: Exception) -> None:

@@ -5,10 +5,10 @@ so `finish` can run it in the calling thread without an event loop.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from paxos_ray.client import blocking, feature_level
 from paxos_ray.client.client import Client
@@ -17,6 +17,7 @@ from paxos_ray.client.live_iterator import limit_of
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.large_values import Loan, lend_arguments
+from paxos_ray.handles.idempotency import IdempotencyKey
 from paxos_ray.handles.messages import TIMEOUT_S
 from paxos_ray.machines.actors.calls import (
     AsyncStoreReader,
@@ -27,8 +28,28 @@ from paxos_ray.machines.actors.calls import (
     level_of,
 )
 from paxos_ray.machines.classes.running_method import in_workflow
+from paxos_ray.machines.errors import MachineError
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.wire.errors import OutcomeUnknown
+from paxos_ray.wire.errors import OutcomeUnknown, Overloaded
+
+NOT_REFUSED: Final[Response[None]] = Response()
+"""Stands in for the response to a call that may have had an effect."""
+NOT_REFUSED.set_result(None)
+
+
+@contextmanager
+def reporting_to(key: IdempotencyKey | None) -> Iterator[None]:
+    """Tell an automatic key whether the change that the block writes was definitely refused."""
+    is_refused = False
+    try:
+        yield
+    except MachineError, Overloaded:
+        is_refused = True
+        raise
+    finally:
+        if key is not None and key.on_sent is not None:
+            key.on_sent(None if is_refused else NOT_REFUSED)
+
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 

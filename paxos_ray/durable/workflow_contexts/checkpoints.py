@@ -40,6 +40,8 @@ class Checkpoint(NamedTuple):
     """How many times the step has made each call so far, keyed by call digest."""
     outputs: int | None = None
     """How many values the step has emitted so far, or None if unknown."""
+    free_numbers: tuple[tuple[str, int, int], ...] = ()
+    """A `FreeNumber` for each refused call that the step has not repeated yet."""
 
     def pack(self) -> bytes:
         """Serialize the checkpoint, or raise `TooLarge` if it tracks too many calls."""

@@ -32,6 +32,7 @@ from paxos_ray.durable.inspection import time_of
 from paxos_ray.durable.states.actor_class import ActorClass
 from paxos_ray.durable.workflow_contexts.checkpoints import Checkpoint, pickle_value, value_digest
 from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
+from paxos_ray.durable.workflow_contexts.step_numbers import FreeNumber
 from paxos_ray.durable.workflows.attempts.step_output import WaitingOutput
 from paxos_ray.durable.workflows.journal import (
     CHECKPOINT,
@@ -309,6 +310,7 @@ class StepContext(StepCalls):
         self._count_calls(checkpoint.calls or {})
         if is_first_read:
             with self._lock:
+                self._numbers.resume(map(FreeNumber._make, checkpoint.free_numbers))
                 self._outputs = checkpoint.outputs
                 self._must_send_keep = checkpoint.outputs is not None
         try:
@@ -370,7 +372,10 @@ class StepContext(StepCalls):
         payload = pickle_value(code, value)
         with self._lock:
             calls = dict(self._ids)
-        packed = Checkpoint(payload, code.generation, calls, self._outputs).pack()
+            free = self._numbers.free()
+            self._numbers.resume(free)
+        plain_free = tuple((digest, number, tries) for digest, number, tries in free)
+        packed = Checkpoint(payload, code.generation, calls, self._outputs, plain_free).pack()
         if not self._attempt.is_detached:
             return packed
         return with_digest(packed, value_digest(code, value, payload))

@@ -3,7 +3,7 @@
 A step may run again, but its calls must still be applied only once. Each call therefore gets an
 idempotency key derived from the step's `call_id`, a digest of the call, and the number of equal
 calls that the attempt has already made. A later attempt that makes the same calls gets the same
-keys, and thus the same results.
+keys, and thus the same results. A refused call leaves its key unused, so it does not count.
 
 The context also tracks the attempt's *callees*: the runs, requests and actors that it waits for.
 Hosts use them to detect actors that wait for each other, and to make an undo wait for unfinished
@@ -11,14 +11,16 @@ work.
 """
 
 import asyncio
+from collections import ChainMap
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.home import HomeClientScope, IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
+from paxos_ray.durable.calling.call_keys import NumberedCall
 from paxos_ray.durable.calling.context_base import CallingStep, id_of_call
 from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.calling.port import call_store
@@ -28,6 +30,7 @@ from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
 from paxos_ray.durable.workflow_contexts.earlier_calls import EarlierCalls
+from paxos_ray.durable.workflow_contexts.step_numbers import StepNumbers
 from paxos_ray.durable.workflows.diagnostics.other_islands import (
     expired_key_warning,
     foreign_start_warning,
@@ -75,13 +78,24 @@ _UNKNOWN_CALL: Final = (
 )
 
 
+class _CallId(NamedTuple):
+    """A call's ID, its digest and its number among equal calls."""
+
+    id: str
+    digest: str
+    numbered: NumberedCall
+
+
 class StepCalls(ContextOfRun, CallingStep):
     """The part of `StepContext` that handles an attempt's calls.
 
     `StepContext` adds what the step function itself uses: output, checkpoints and retry delays.
     """
 
-    __slots__ = ("_attempt", "_changed_calls", "_earlier_calls", "_optional_keys", "_queries")
+    __slots__ = (
+        *("_attempt", "_changed_calls", "_earlier_calls", "_numbers", "_optional_keys"),
+        *("_queries", "_starts", "_version"),
+    )
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
         super().__init__(group, invocation)
@@ -90,6 +104,9 @@ class StepCalls(ContextOfRun, CallingStep):
         self._earlier_calls: EarlierCalls | None = None  # read on first use
         self._queries: set[Response[Any]] = set()  # the pending calls that are queries
         self._optional_keys = 0
+        self._version, _ = parse_seed(attempt.step.seed)
+        self._numbers = StepNumbers(self._ids)
+        self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
         self._is_holder = attempt.step.holds
 
     @property
@@ -167,8 +184,10 @@ class StepCalls(ContextOfRun, CallingStep):
             if called_ms and self._group.now_ms() - called_ms >= _KEY_TTL_MS - _KEY_MARGIN_MS:
                 self._group.warn(expired_key_warning(self._attempt.method, island))
         holder = self._step_holder_on(self._group.island_id)
+        id, _, numbered = self._identify(call)
+        on_sent = numbered.on_sent if self._version >= Version.REUSED_NUMBERS else None
         return IdempotencyKey(
-            with_holder(self._id_for(call), holder), _KEY_TTL_MS, self._attempt.keys
+            with_holder(id, holder), _KEY_TTL_MS, self._attempt.keys, on_sent, numbered.tries
         )
 
     def _count_optional_key(self) -> bool:
@@ -191,6 +210,20 @@ class StepCalls(ContextOfRun, CallingStep):
         return of_run + self._attempt.step.tag if of_run else ""
 
     def _id_for(self, call: Call) -> str:
+        return self._identify(call).id
+
+    def _id_for_run(self, call: Call, group: str) -> str:
+        id, _, numbered = self._identify(call)
+        if self._version >= Version.REUSED_NUMBERS:
+            self._starts[id] = numbered
+        return id
+
+    def _note_sent_start(self, run_id: str, response: Response[Any] | None) -> None:
+        """Serve as `IdempotencyKey.on_sent` for a start, whose run ID acts as its key."""
+        if (numbered := self._starts.pop(run_id, None)) is not None:
+            numbered.on_sent(response)
+
+    def _identify(self, call: Call) -> _CallId:
         """Return an ID for a call, derived from the full content of its arguments.
 
         Unlike a workflow method, a step may make different calls when it runs again, and those must
@@ -202,9 +235,9 @@ class StepCalls(ContextOfRun, CallingStep):
             self._attempt.has_noticed = True
             raise TurnCancelled(f"another attempt at {self._attempt.method} has replaced this one")
         if self._attempt.step.target.is_repeatable:  # the step is this one call
-            return self._new_id("")
+            return self._next_id("")
         method, args, kwargs = call
-        version, _ = parse_seed(self._attempt.step.seed)
+        version = self._version
         try:
             with HomeClientScope(self._group.island._client):  # noqa: SLF001 - same package
                 handle_digest = digest_of(method)
@@ -222,23 +255,36 @@ class StepCalls(ContextOfRun, CallingStep):
         if forms and self._has_run_before and (forms.has_code or not is_portable):
             if changed is None or not changed.saw_first_attempt(self.call_id):
                 return self._id_for_repeat(method, digest, forms, is_portable)
-        return self._new_id(digest)
+        return self._next_id(digest)
 
-    def _id_for_repeat(self, method: Any, digest: str, forms: CallForms, is_portable: bool) -> str:
+    def _next_id(self, digest: str) -> _CallId:
+        with self._lock:
+            numbered = self._numbers.take(digest)
+        return _CallId(id_of_call(self.call_id, digest, numbered.number), digest, numbered)
+
+    def _id_for_repeat(
+        self, method: Any, digest: str, forms: CallForms, is_portable: bool
+    ) -> _CallId:
         """Return the ID for a call that an earlier attempt may have made with another digest."""
         earlier = self._earlier_calls or self._read_earlier_calls()
         digests = list(dict.fromkeys((digest, *(form.hex() for form in forms.earlier))))
         with self._lock:
             earlier = self._earlier_calls = self._earlier_calls or earlier
-            found = earlier.find(digests, self._ids)
+            usual = self._next_id(digest)
+            if usual.numbered.tries:
+                return usual
+            before = ChainMap({digest: usual.numbered.number - 1}, self._ids)
+            found = earlier.find(digests, before)
             if found is None and forms.has_code and not is_portable and isinstance(method, Method):
                 name = method._object  # noqa: SLF001 - internal API
-                if earlier.has_unrepeated(name, self._ids):
+                if earlier.has_unrepeated(name, before):
+                    usual.numbered.on_sent(None)
                     raise DoNotRetry(_UNKNOWN_CALL.format(self._attempt.method, name))
-            count = self._ids[digest] = self._ids.get(digest, 0) + 1
-            digest, count = found or (digest, count)
+            if found is None:
+                return usual
+            digest, count = found
             self._ids[digest] = count  # so that a checkpoint counts it too
-        return id_of_call(self.call_id, digest, count)
+        return usual._replace(id=id_of_call(self.call_id, digest, count))
 
     def _read_earlier_calls(self) -> EarlierCalls:
         step = self._invocation.actor_key, self.run_id, [self._attempt.step.tag]
@@ -250,10 +296,12 @@ class StepCalls(ContextOfRun, CallingStep):
     def _has_run_before(self) -> bool:
         return not self._attempt.step.is_new
 
-    def _compare_calls(self, has_succeeded: bool) -> None:
-        """Compare this finished attempt's calls with the calls of earlier attempts."""
+    def _end_calls(self, has_succeeded: bool) -> None:
+        """Compare this finished attempt's calls with those of earlier attempts, and forget them."""
         attempt = self._attempt
-        if self._changed_calls is None:
+        with self._lock:
+            self._numbers.close()
+        if self._changed_calls is None or attempt.step.target.is_repeatable:
             return
         if attempt.number > 1:
             self._changed_calls.compare(self.call_id, attempt.method, attempt.number, self._ids)
@@ -332,11 +380,10 @@ class StepCalls(ContextOfRun, CallingStep):
             return None
         with self._lock:
             if attempt.failed_children is None:
-                ids = self._ids  # a function that refers to `self` would form a cycle
                 # After a cancellation, the run must not retry its earlier children. An undo may do
                 # so, and therefore does not count as a cleanup here.
                 parent = parent._replace(is_cleanup=attempt.step.is_cleanup)
-                attempt.failed_children = FailedChildren(parent, lambda: sum(ids.copy().values()))
+                attempt.failed_children = FailedChildren(parent, self._numbers.total)
         children: FailedChildren = attempt.failed_children
         return children
 

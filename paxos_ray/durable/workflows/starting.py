@@ -237,7 +237,15 @@ class RunStarter(NamedTuple):
         has_random_id = self.options.run_id is None and current_context.get() is None
         if has_random_id and key is None and not self.options.joins:
             response.new_for_s = client.link.round_trip_s  # too soon for the run to be deleted
-        await self._post(waiter, self._with_key(start, key, digest), response, loan)
+        posted = None
+        try:
+            await self._post(waiter, self._with_key(start, key, digest), response, loan)
+            posted = response
+        finally:
+            if key is not None and key.on_sent is not None:
+                key.on_sent(posted)
+            elif (starter := current_step.get()) is not None:
+                starter._note_sent_start(id, posted)
         if sharing is not None:  # a run must exist before it can retain values
             try:
                 await waiter.result(response, limit_s=None)

@@ -319,8 +319,8 @@ class StepRunner:
         attempt.context._take_back()  # noqa: SLF001 - internal API
         if repeats:
             repeats.pop(attempt.context, None)
-        if attempt.context._ids and not attempt.step.target.is_repeatable:  # noqa: SLF001
-            attempt.context._compare_calls(entry.kind == RESULT)  # noqa: SLF001 - internal API
+        if attempt.context._ids:  # noqa: SLF001 - internal API
+            attempt.context._end_calls(entry.kind == RESULT)  # noqa: SLF001 - internal API
         if step_grants:
             warn_of_kept_grants(attempt, entry, self._runner.warn)
         if attempt.callees and entry.kind == RESULT and not attempt.step.options.undo:

@@ -26,7 +26,7 @@ from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, placeholder
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.run_waiting import describe_wait, reply_to_request, taken_reply
-from paxos_ray.durable.calling.waiters import Waiter
+from paxos_ray.durable.calling.waiters import Waiter, reporting_to
 from paxos_ray.durable.data.protocol import decode_reply
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.client.request_names import (
@@ -141,14 +141,17 @@ class Asking:
             request = self._request(request_key(self._run, self._generated_key()), compared=None)
         else:
             request = self._request(request_key(self._run, key, refusals), compared)
-        reply = await self._reply_to(request, packed)
+        reply = await self._reply_to(request, packed, key)
         if key is None and (len(reply) > _EARLY_FREE_BYTES or request.ttl_ms > MIN_REPLY_TTL_MS):
             self._free(request.idempotency_key)
         return reply
 
-    async def _reply_to(self, request: OpenRequest, packed: bytes) -> bytes:
+    async def _reply_to(
+        self, request: OpenRequest, packed: bytes, key: IdempotencyKey | None
+    ) -> bytes:
         async def send_and_wait() -> bytes:
-            reply = await self._send(request, packed)
+            with reporting_to(key):
+                reply = await self._send(request, packed)
             return await self._wait(request.idempotency_key) if reply == NO_REPLY else reply
 
         callee = Callee(*self._run).with_request(request.idempotency_key)

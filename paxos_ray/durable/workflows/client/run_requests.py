@@ -34,7 +34,7 @@ from paxos_ray.durable.calling.dependency import Dependency
 from paxos_ray.durable.calling.large_values import RunName, placeholder
 from paxos_ray.durable.calling.lazy_hosts import lazy_hosts, note_use
 from paxos_ray.durable.calling.pending_calls import Call
-from paxos_ray.durable.calling.waiters import Waiter
+from paxos_ray.durable.calling.waiters import Waiter, reporting_to
 from paxos_ray.durable.data.protocol import RESTART_STEP, ActorName
 from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments
 from paxos_ray.durable.workflows.client.going_back import plan_rewind
@@ -271,7 +271,8 @@ class RunRequests:
 
         if self._send_with_turn(operation(is_committed=True), len(payload), (order, *compared)):
             return True
-        return await self._write(operation(is_committed=False))
+        with reporting_to(key):
+            return await self._write(operation(is_committed=False))
 
     # -- retries and versions -------------------------------------------------------------------
 
