@@ -287,7 +287,7 @@ def _run_compensated(body: Body, frame: Frame) -> list[Any]:
         return run_body(body, frame)
     except ConnectionError:
         card.deposit(-100)
-        frame.trial.note("refund", frame.in_step)
+        frame.trial.note("refund", "step" if frame.in_step else "method")
         frame.point("refunded", can_raise=False)
         raise
 

@@ -17,10 +17,19 @@ from tests.durable.reruns.programs import Statement, outline
 from tests.durable.reruns.stages import Outcome, Stage
 from tests.durable.reruns.trials import CRASH, RETRY, Fault, Trial
 
-ALLOWED_ERRORS: dict[str, Callable[[Trial], bool]] = {
-    # A step refunded in `except`, so its next attempt cannot skip the charge and succeed.
-    "IdempotencyConflict": lambda trial: (True,) in trial.notes("refund"),
-}
+
+def _step_refunded(trial: Trial) -> bool:
+    return ("step",) in trial.notes("refund")
+
+
+def _method_died_after_refund(trial: Trial) -> bool:
+    return ("method",) in trial.notes("refund") and trial.faults[-1].kind == CRASH
+
+
+ALLOWED_ERRORS: list[tuple[str, Callable[[Trial], bool]]] = [
+    ("IdempotencyConflict", _step_refunded),
+    ("IdempotencyConflict", _method_died_after_refund),
+]
 """The errors that may end a program, each with the pattern for which the manual lists it."""
 
 
@@ -73,7 +82,7 @@ def _differences(expected: Outcome, outcome: Outcome) -> Iterator[str]:
     if trial.faults and len(trial.pending_faults()) == len(trial.faults):
         yield "no fault struck"
     for failure in outcome.failures:
-        if failure.type not in ALLOWED_ERRORS or not ALLOWED_ERRORS[failure.type](trial):
+        if not any(failure.type == name and applies(trial) for name, applies in ALLOWED_ERRORS):
             yield f"it ended with {failure.text}"
     if outcome.failures:
         return
