@@ -49,6 +49,19 @@ def tally_class() -> type[object]:
     return Tally
 
 
+def relay_class() -> type[object]:
+    """Return a new class whose method makes five calls to an actor in another group."""
+
+    class Relay:
+        def add(self, n: int) -> None:
+            context: Any = paxos_ray.context()
+            tally = context.island.actors("tallies")[1]
+            for _ in range(5):
+                tally.add(n)
+
+    return Relay
+
+
 def _calls(island: Any) -> dict[str, Call]:
     remote: Any = ray.remote(num_cpus=0)
     plain = remote(Plain).remote()
@@ -59,6 +72,7 @@ def _calls(island: Any) -> dict[str, Call]:
     counter = island.counter("counter")
     tally = island.deploy("tally", paxos_ray.replicated(tally_class()))
     actor = island.actors("tallies", tally_class(), hosts=1)[0]
+    relay = island.actors("relays", relay_class(), hosts=1)[0]
     return {
         "plain": lambda: ray.get(plain.increment.remote(1)),
         "increment": lambda: counter.increment(1),
@@ -66,6 +80,7 @@ def _calls(island: Any) -> dict[str, Call]:
         "class_call": lambda: tally.add(1),
         "class_read": tally.read,
         "actor_call": lambda: actor.add(1),
+        "nested_calls": lambda: relay.add(1),
     }
 
 

@@ -87,10 +87,10 @@ def value_for(response: Response[Any], reply: Reply) -> Any:
 
 def deliver(response: Response[Any], reply: Reply) -> None:
     """Set the result or error of `response` from a reply."""
-    response.note_refusal(reply.status is ERROR or reply.status is RAISED)
     try:
         value = value_for(response, reply)
     except Exception as error:  # noqa: BLE001 - the method may raise anything
+        response.note_refusal(reply.status is ERROR or reply.status is RAISED)
         response.set_error(error)
     except BaseException as error:  # noqa: BLE001 - otherwise later replies would be lost
         response.set_error(OperationFailed(f"the response cannot be read: {type(error).__name__}"))

@@ -150,8 +150,10 @@ class ActorContext(CallingContext):
 
     To pass the context to a thread, use `asyncio.to_thread(work)`, or
     `pool.submit(contextvars.copy_context().run, work)` with a new copy for each task. The method
-    must wait for the thread. Any other thread is not part of the turn, so `send` raises `NoContext`
-    there. A Ray task is never part of the turn: its messages are sent even if the method fails.
+    must wait for the thread. While the method runs, the handles that it got from `island` or
+    `actors` also act for it in any thread. Otherwise, a thread is not part of the turn: its calls
+    have no automatic keys, and `send` raises `NoContext`. A Ray task is never part of the turn: its
+    messages are sent even if the method fails.
 
     #### Context variables
 

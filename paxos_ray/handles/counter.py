@@ -4,11 +4,12 @@ from collections.abc import Callable
 from typing import Any
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.lending import lenders
 from paxos_ray.client.response import Response
-from paxos_ray.handles.idempotency import current_step
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines import FIRST, Operation
+from paxos_ray.machines.context import current_context
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import Duration, native, text
 from paxos_ray.released_names import keep_names
@@ -57,7 +58,8 @@ class Increment(CounterMethod[int]):
             InvalidArgument: `n` is not an integer.
             Overloaded: Too many calls are pending.
         """
-        if type(n) is int and not (self._key or self._delay_ms or current_step.get()):  # fast path
+        may_need_key = self._key or lenders or current_context.get()
+        if type(n) is int and not (may_need_key or self._delay_ms):  # fast path
             return self._client.write((self._object, "increment", (n,)), self.patience_s)
         return self._remote((n,), {})
 

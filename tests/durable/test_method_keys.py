@@ -10,8 +10,9 @@ import pytest
 import paxos_ray
 from paxos_ray import context, step
 from paxos_ray.durable.calling import call_keys
+from paxos_ray.machines.actors.schema.turn_keys import KeyOrigin
 from tests.durable import outside
-from tests.support.soon import SOON_S
+from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
 
@@ -147,11 +148,13 @@ def test_calls_in_another_order_and_from_coroutines_are_recognized(island, worke
         amounts = [1, 10, 100][:: 1 if context().attempt == 1 else -1]
         await asyncio.gather(*(account.deposit.remote(each) for each in amounts))
         await island.queue("jobs").put_async("ship")
+        await island.counter("n").increment.remote()
         fail_until(2)
 
     workers["w"].work_async.send(pay)
     island.advance(HOUR_MS)
     assert (account.peek(), island.queue("jobs").ready()) == (111, 1)
+    assert island.counter("n").value() == 1
 
 
 def test_keys_last_while_a_message_is_dead(island, workers, account):
@@ -376,25 +379,35 @@ def test_a_kill_after_a_refund_never_leaves_an_order_unpaid(island, workers, acc
     assert (workers["w"].get(), account.peek()) == ("shipped", 100)
 
 
-def test_an_old_attempt_makes_no_more_calls(island, workers, account):
+def test_a_cancelled_attempt_makes_no_more_calls(island, account):
     def pay(island, account):
         from tests.durable import outside
 
-        is_first = not outside.event("paused").is_set()
+        if context().attempt > 1:
+            outside.event("retried").set()
+            return
         pause_once()
         try:
             account.deposit(100)
-            island.counter("n").increment()
-        finally:
-            if is_first:
-                outside.event("over").set()
+        except paxos_ray.TurnCancelled:
+            outside.event("refused").set()
+        outside.event("over").set()
 
-    workers["w"].work.send(pay)
-    kill_at_pause(island)
-    island.advance(HOUR_MS)
+    island.actors("slow", Worker, turn_timeout_s=0.2)["w"].work.send(pay)
+    outside.wait("paused")
+    until(lambda: island.advance(1_000) or outside.event("retried").is_set())
     outside.release("paused")
     outside.wait("over")
-    assert (account.peek(), island.counter("n").value()) == (100, 1)
+    assert (outside.event("refused").is_set(), account.peek()) == (True, 0)
+
+
+def test_a_host_that_was_replaced_makes_no_more_calls(island, workers, account):
+    origin = KeyOrigin("workers", "a replaced host", [])
+    keys = call_keys.MethodKeys("0" * 32, origin, HOUR_MS, may_repeat=False)
+    for method in account.deposit, island.counter("n").increment:
+        with pytest.raises(paxos_ray.TurnCancelled, match="host was replaced"):
+            method.keyed(keys.key_for("target", "method", 1, is_overwrite=False))(1)
+    assert (account.peek(), island.counter("n").value()) == (0, 0)
 
 
 class Incomparable:
@@ -435,7 +448,7 @@ def test_handles_keep_their_keys_in_other_threads(island, workers, account, meth
     def count(island, account):
         counter = island.counter("n")
         with ThreadPoolExecutor(4) as pool:
-            list(pool.map(lambda _: (counter.increment(), account.deposit(1)), range(20)))
+            list(pool.map(lambda _: (counter.increment.remote(), account.deposit(1)), range(20)))
             pool.submit(lambda: island.queue("jobs").put("ship")).result()
         pause_once()
 

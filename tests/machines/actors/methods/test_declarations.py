@@ -71,6 +71,7 @@ def test_a_field_has_the_same_level_in_each_release():
     }
     assert levels["start_run"].pop("joins") == 20
     assert levels["start_run"].pop("only_queued") == 21
+    assert levels["commit_turns"].pop("spent") == 23
     assert levels == {name: dict.fromkeys(fields.split(), 19) for name, fields in FIELDS.items()}
 
 
