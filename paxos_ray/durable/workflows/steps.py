@@ -252,8 +252,6 @@ class Step:
     """For an undo: the waits that make callees `exempt` for as long as they last."""
     has_watched: bool = False
     """For an undo: whether an attempt has found that none of the `WatchedWork` is busy."""
-    dropped: Sequence[Callee] = ()
-    """For an undo: callees from `UndoSteps.dropped`, which only cause a warning."""
 
     @property
     def tag(self) -> str:

@@ -3,24 +3,18 @@
 import logging
 import threading
 from contextlib import suppress
-from contextvars import Context
-from functools import partial
 from itertools import islice
 from typing import Final
 
 from paxos_ray.client.client import Client
-from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.durable.calling.port import call_store
-from paxos_ray.durable.calling.waiters import awaiting
 from paxos_ray.durable.host.slots import Turn
-from paxos_ray.durable.workflows.client.relatives import read_family
 from paxos_ray.durable.workflows.client.request_names import REQUEST_MARK
 from paxos_ray.durable.workflows.steps import Attempt
 from paxos_ray.machines.actors.calls import Store, change_of
 from paxos_ray.machines.actors.schema.keys import decode_key
 from paxos_ray.machines.values.reprs import escaped, escaped_lines
-from paxos_ray.retry import Deadline, spawn
-from paxos_ray.wire.errors import PaxosError
+from paxos_ray.retry import Deadline
 
 log = logging.getLogger("paxos_ray")
 
@@ -94,13 +88,9 @@ class Notices:
     def overtaken(self, attempt: Attempt, overtaker: str) -> None:
         """Report an attempt that completed after its run moved on to the step `overtaker`.
 
-        An empty `overtaker` means that the run had ended. Similar reports are rate-limited.
+        Similar reports are rate-limited.
         """
         actor = f"{self._name}[{decode_key(attempt.actor.key)!r}]"
-        if not overtaker:
-            warning = partial(self._warn_of_late_child, attempt, actor)
-            shared_loop().call_soon_threadsafe(lambda: spawn(warning()), context=Context())
-            return
         self._log_throttled(
             ("overtaken", attempt.method),
             f"an attempt at the step {attempt.method} of the run {attempt.run_id!r} of {actor} "
@@ -108,19 +98,6 @@ class Notices:
             "it, mark it with step.options(undo=True) so that it waits. To stop the other "
             "branches after an error, use asyncio.TaskGroup instead of gather",
         )
-
-    async def _warn_of_late_child(self, attempt: Attempt, actor: str) -> None:
-        with suppress(PaxosError):  # the run was deleted, or the island does not track parents yet
-            ask = awaiting(self._client).reader(self._name)
-            family = await read_family(ask, attempt.actor.key, attempt.run_id, most=1)
-            if family.parent is not None:
-                self._log_throttled(
-                    ("outlasted", attempt.method),
-                    f"an attempt at the step {attempt.method} of the run {attempt.run_id!r} of "
-                    f"{actor} completed after that run had ended. An undo in its parent "
-                    f"{family.parent.status.id!r} may have run too early. Have the child undo its "
-                    "own work with step.options(undo=True)",
-                )
 
     def _log_throttled(self, kind: object, text: str) -> None:
         if self._next_failures.expired:

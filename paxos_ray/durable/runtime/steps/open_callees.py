@@ -31,12 +31,6 @@ GONE: Final = UnknownRun, UnknownObject, WrongRunState, ActorErased
 
 _SEARCH_TIMEOUT_S: Final = 5.0
 
-_DROPPED_WARNING: Final = (
-    "starts its undo {} while {} is still open, because the step that waited for it returned "
-    "normally. That work may happen after the undo. To make the undo wait, let TimedOut propagate "
-    "out of the step and catch it in the workflow"
-)
-
 
 async def signal_wait_of(client: Client, undo: Attempt, callee: Callee) -> SignalWait | None:
     """Return the wait of the callee's run, or of a run that it follows, for a signal or request."""
@@ -75,17 +69,6 @@ async def recheck_overdue(client: Client, runner: Runner, undo: Attempt) -> None
     waits = [await signal_wait_of(client, undo, wait.callee) for wait in earlier]
     step.overdue = [wait for wait in waits if wait and wait.due_ms <= runner.now_ms()]
     step.exempt -= {wait.callee for wait in earlier} - {wait.callee for wait in step.overdue}
-
-
-async def warn_of_dropped(client: Client, runner: Runner, undo: Attempt) -> None:
-    """Warn if one of an undo's `dropped` callees is still open."""
-    dropped = undo.step.dropped
-    reads = (open_run(client, callee) for callee in dropped)
-    records = await asyncio.gather(*reads, return_exceptions=True)  # no error may fail the undo
-    for callee, record in zip(dropped, records, strict=True):
-        if isinstance(record, RunRecord):
-            key = undo.actor.key
-            runner.report_mistake(key, undo.run_id, _DROPPED_WARNING, undo.method, callee)
 
 
 async def open_run(client: Client, callee: Callee) -> RunRecord | None:

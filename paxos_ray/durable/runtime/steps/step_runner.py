@@ -73,7 +73,7 @@ _SIGNAL_CODES: Final = -signal.SIGINT, -signal.SIGTERM, -signal.SIGHUP, 128 + si
 """The exit codes of a subprocess that a terminal or systemd killed."""
 
 _MAX_DROPPED_CALLEES: Final = 100
-"""How many unfinished callees the journal lists with a result, for a later undo's warning."""
+"""How many unfinished callees the journal lists with a result, for later undos to watch."""
 
 _PLAIN_RESULTS: Final = frozenset((type(None), bool, int, float, str, bytes, tuple, list, dict))
 """Common result types. None is awaitable, so they skip the slow check for awaitables."""
@@ -205,10 +205,6 @@ class StepRunner:
             self._runner.name, Store.give_up_children, undo.actor.key, undo.run_id
         )
         await ask_island(self._client, operation)
-        if undo.step.dropped:
-            from paxos_ray.durable.runtime.steps.open_callees import warn_of_dropped
-
-            await warn_of_dropped(self._client, self._runner, undo)
 
     def _store_result(self, attempt: Attempt, entry: Entry) -> Entry:
         """Store a result as a large value and return a placeholder entry or a failure."""
@@ -324,8 +320,8 @@ class StepRunner:
         if step_grants:
             warn_of_kept_grants(attempt, entry, self._runner.warn)
         if attempt.callees and entry.kind == RESULT and not attempt.step.options.undo:
-            callees = attempt.callees.copy().values()
-            rows = tuple((attempt.step.key, *callee) for callee in callees if callee.run_id)
+            callees = dict.fromkeys(attempt.callees.copy().values())
+            rows = tuple((attempt.step.key, *callee) for callee in callees)
             entry = entry._replace(callees=rows[-_MAX_DROPPED_CALLEES:])
         if attempt.is_erased:  # its result or error must not reach the log
             attempt.has_noticed = True

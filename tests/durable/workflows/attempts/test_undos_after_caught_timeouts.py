@@ -39,6 +39,7 @@ def trip(island):
         ("ask", "serve", None, LIMITED),
         ("ask", "serve", DETACHED, DETACHED),
         ("book", None, None, None),
+        ("book", None, DETACHED, None),
         ("reserve", None, None, None),
     ],
     ids=str,
@@ -91,7 +92,7 @@ def test_an_undo_waits_for_the_next_attempt_of_a_childs_step(island, trip, hotel
     assert (run.status().state, outside.notes) == ("completed", ["booked", "unbooked"])
 
 
-@pytest.mark.parametrize(("way", "method"), [("result", "book"), ("ask", "serve")])
+@pytest.mark.parametrize(("way", "method"), [("result", "book"), ("ask", "serve"), ("book", None)])
 def test_the_wait_survives_the_death_of_the_parents_host(island, trip, hotel, way, method):
     run = trip.time_out.start(hotel, way, method)
     start_undo(run)
