@@ -113,7 +113,7 @@ class ActorGroup(Protocol):
     def keys_for(self, invocation: Invocation, call_id: str) -> MethodKeys | None:
         """Create the keys for a method's calls. Returns None for any other invocation.
 
-        Raises `TurnCancelled` if the method was cancelled and may run again.
+        Raises `TurnCancelled` if another attempt may have replaced a cancelled one.
         """
 
     def warn(self, text: str) -> None:
@@ -480,14 +480,13 @@ class ActorContext(CallingContext):
     def _keys_on(self, client: Client) -> MethodKeys | None:
         """Return the keys for the method's calls through a client, if they can have any."""
         invocation = self._invocation
-        if self._why_closed or not self._group.is_own[client.island_id]:
+        if self._why_closed or invocation.is_erased or not self._group.is_own[client.island_id]:
             return None
         with self._lock:
-            if self._keys is not None and not invocation.is_cancelled:
-                return self._keys
-            keys = self._group.keys_for(invocation, self.call_id)
-            self._keys = keys or self._keys
-        return keys
+            if self._keys is None or invocation.is_cancelled:  # the group checks each late call
+                keys = self._group.keys_for(invocation, self.call_id)
+                self._keys = self._keys or keys
+        return self._keys
 
     @property
     def _lends(self) -> bool:

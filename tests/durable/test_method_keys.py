@@ -379,26 +379,28 @@ def test_a_kill_after_a_refund_never_leaves_an_order_unpaid(island, workers, acc
     assert (workers["w"].get(), account.peek()) == ("shipped", 100)
 
 
-def test_a_cancelled_attempt_makes_no_more_calls(island, account):
+@pytest.mark.parametrize("is_revived", [False, True])
+def test_a_cancelled_attempt_makes_calls_until_another_does(island, workers, account, is_revived):
     def pay(island, account):
         from tests.durable import outside
 
-        if context().attempt > 1:
-            outside.event("retried").set()
-            return
+        is_first = not outside.event("paused").is_set()
         pause_once()
         try:
             account.deposit(100)
         except paxos_ray.TurnCancelled:
             outside.event("refused").set()
-        outside.event("over").set()
+        outside.event("over" if is_first else "revived").set()
 
-    island.actors("slow", Worker, turn_timeout_s=0.2)["w"].work.send(pay)
+    workers["w"].work.send(pay)
     outside.wait("paused")
-    until(lambda: island.advance(1_000) or outside.event("retried").is_set())
+    workers.cancel("w")
+    if is_revived:
+        until(workers.revive)
+        outside.wait("revived")
     outside.release("paused")
     outside.wait("over")
-    assert (outside.event("refused").is_set(), account.peek()) == (True, 0)
+    assert (outside.event("refused").is_set(), account.peek()) == (is_revived, 100)
 
 
 def test_a_host_that_was_replaced_makes_no_more_calls(island, workers, account):

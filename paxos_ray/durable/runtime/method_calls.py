@@ -19,7 +19,7 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     Stamp,
     is_turn_key,
 )
-from paxos_ray.machines.errors import IdempotencyConflict, TurnCancelled
+from paxos_ray.machines.errors import IdempotencyConflict
 
 
 def keys_of(turn: Turn, call_id: str, group: str, host: str) -> MethodKeys:
@@ -48,24 +48,13 @@ def _is_revived(turn: Turn) -> bool:
     return turn.stream is None and not turn.message_id.endswith(f"-{turn.number}")
 
 
-def check_last_attempt(turn: Turn) -> None:
-    """Raise `TurnCancelled` if another attempt may take the place of a cancelled turn."""
-    if not turn.is_erased and (turn.actor.slot.forgotten or _outlasts_failure(turn)):
-        raise TurnCancelled(f"the call was not applied: {turn.method} was cancelled")
-
-
-def _outlasts_failure(turn: Turn) -> bool:
-    """Return whether a turn may run again after it has failed."""
-    return turn.keyed is not None or turn.stream is None
-
-
 def finish(turn: Turn, context: ActorContext, error: BaseException | None) -> None:
     """Decide what becomes of an attempt's keys, given the error that ended it, if any."""
     context._take_back()  # noqa: SLF001 - internal API
     if (keys := context._keys) is None:  # noqa: SLF001 - internal API
         return
     slot = turn.actor.slot.index
-    if error is not None and _outlasts_failure(turn):
+    if error is not None and (turn.keyed is not None or turn.stream is None):  # it may run again
         turn.spent = keys.renewed(slot, error)
     else:
         result = turn.keyed.key if turn.keyed is not None and is_turn_key(turn.keyed.key) else ""

@@ -78,6 +78,7 @@ from paxos_ray.machines.errors import (
     OperationFailed,
     TooLarge,
     TooManyMessages,
+    TurnCancelled,
     UnknownActor,
     UnknownMethod,
     format_error,
@@ -188,10 +189,13 @@ class Runner:
             return None
         if invocation.kind is TurnKind.ACTIVATION or invocation.method in self.code.queries:
             return None
-        if invocation.is_cancelled:
-            method_calls.check_last_attempt(invocation)
-            return None
-        return method_calls.keys_of(invocation, call_id, self.name, self.host)
+        if invocation.is_cancelled and (invocation.is_replaced or invocation.actor.slot.forgotten):
+            raise TurnCancelled(f"the call was not applied: {invocation.method} runs again")
+        keys = method_calls.keys_of(invocation, call_id, self.name, self.host)
+        if keys.may_repeat and not invocation.is_cancelled:
+            for other, context in self.running.copy().items():
+                other.is_replaced |= other.is_cancelled and context.call_id == call_id
+        return keys
 
     def run(self, turn: Turn) -> Outcome:
         """Run a turn.
