@@ -137,6 +137,10 @@ class LargeMap:
             self._send(packed, deadline)
         return version
 
+    def _keyed_method(self, name: str) -> Any:
+        """Return the method that makes the change for the `takes_key` method `name`."""
+        return self._map.delete_prefix if name == "clear" else getattr(self._map, name)
+
     def _scoped_key(self, *compared: Any) -> IdempotencyKey | None:
         """Return the idempotency key to use in `REFERENCES_MAP`, which all large maps share."""
         key = self.idempotency_key

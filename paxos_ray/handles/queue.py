@@ -374,6 +374,10 @@ class Queue[V = Any](GrantingHandle):
         """
         await wait_async(self._join(), timeout_s)
 
+    def _keyed_method(self, name: str) -> StandardCall[Any, Any]:
+        """Return the method that makes the change for the `takes_key` method `name`."""
+        return self.request if name.startswith("call") else self.offer
+
     def _put(self, value: V, priority: int, delay_ms: Duration | None) -> Steps[int]:
         if delay_ms is None:
             id: int = yield from self._add([], self.offer, value, priority)

@@ -373,6 +373,8 @@ class Feature:
     """Equal values have the same digest on every Python version, however they were built."""
     WAITING_CREATIONS: Final = 23
     """A host's read of a missing actor can report that a message is about to create it."""
+    STEP_NOTES: Final = 23
+    """A step's attempt can leave notes about its calls for later attempts."""
     TURN_KEYS: Final = 23
     """A method's calls have automatic idempotency keys."""
 

@@ -11,11 +11,12 @@ work.
 """
 
 import asyncio
+import threading
 from collections import ChainMap
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from paxos_ray.client.home import HomeClientScope, IslandId
 from paxos_ray.client.response import Response
@@ -28,9 +29,13 @@ from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
+from paxos_ray.durable.workflow_contexts.call_targets import CallId, Write, write_of
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
 from paxos_ray.durable.workflow_contexts.earlier_calls import EarlierCalls
+from paxos_ray.durable.workflow_contexts.handled_errors import handled_error
 from paxos_ray.durable.workflow_contexts.step_numbers import StepNumbers
+from paxos_ray.durable.workflow_contexts.step_records import StepRecords
+from paxos_ray.durable.workflow_contexts.undone_calls import UndoneCalls
 from paxos_ray.durable.workflows.diagnostics.other_islands import (
     expired_key_warning,
     foreign_start_warning,
@@ -71,19 +76,14 @@ _KEY_MARGIN_MS: Final = 3_600_000  # another island has its own clock, and a cal
 
 _ERASURE_CHECK_TIMEOUT_S: Final = 10.0
 
+_NOTE_TIMEOUT_S: Final = 5.0
+"""How long an undo waits for its note. After that, it is more important to make the call."""
+
 _UNKNOWN_CALL: Final = (
     "the step {} passes a function to {!r}, and an earlier attempt made a call to it that may be "
     "the same one: this run identifies functions by their bytecode, which changes with the code "
     "and with Python. The call was not made. To make it anyway, retry the run with new_keys=True"
 )
-
-
-class _CallId(NamedTuple):
-    """A call's ID, its digest and its number among equal calls."""
-
-    id: str
-    digest: str
-    numbered: NumberedCall
 
 
 class StepCalls(ContextOfRun, CallingStep):
@@ -94,7 +94,7 @@ class StepCalls(ContextOfRun, CallingStep):
 
     __slots__ = (
         *("_attempt", "_changed_calls", "_earlier_calls", "_numbers", "_optional_keys"),
-        *("_queries", "_starts", "_version"),
+        *("_queries", "_starts", "_thread", "_undone", "_version"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
@@ -107,6 +107,8 @@ class StepCalls(ContextOfRun, CallingStep):
         self._version, _ = parse_seed(attempt.step.seed)
         self._numbers = StepNumbers(self._ids)
         self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
+        self._thread: int | None = threading.get_ident()  # None once a coroutine has taken over
+        self._undone: UndoneCalls | None = None  # created for the first call
         self._is_holder = attempt.step.holds
 
     @property
@@ -184,11 +186,54 @@ class StepCalls(ContextOfRun, CallingStep):
             if called_ms and self._group.now_ms() - called_ms >= _KEY_TTL_MS - _KEY_MARGIN_MS:
                 self._group.warn(expired_key_warning(self._attempt.method, island))
         holder = self._step_holder_on(self._group.island_id)
-        id, _, numbered = self._identify(call)
+        id, _, numbered = call_id = self._identify(call)
+        if self._has_notes:
+            self._note_write(write_of(call), call_id)
         on_sent = numbered.on_sent if self._version >= Version.REUSED_NUMBERS else None
         return IdempotencyKey(
             with_holder(id, holder), _KEY_TTL_MS, self._attempt.keys, on_sent, numbered.tries
         )
+
+    @property
+    def _has_notes(self) -> bool:
+        """Whether the attempt's calls are checked against those of the step's other attempts."""
+        step = self._attempt.step
+        is_checked = step.options.idempotency_keys and not step.target.is_repeatable
+        return is_checked and self._version >= Version.STEP_NOTES and not self._is_over
+
+    @property
+    def _records(self) -> StepRecords:
+        client = self._group.island._client  # noqa: SLF001 - same package
+        step = self._invocation.actor_key, self.run_id, self._attempt.step.tag
+        return StepRecords(client, self._group.name, *step)
+
+    def _note_write(self, write: Write, id: CallId) -> None:
+        with self._lock:
+            if self._undone is None:
+                self._undone = UndoneCalls(self._records, self._attempt.number, self._is_repeat)
+            undone = self._undone
+        noting = undone.add(write, id, handled_error(self._thread))
+        if noting is not None and _may_block():  # a call to an actor could overtake the note
+            with suppress(PaxosError):
+                noting.result(_NOTE_TIMEOUT_S)
+
+    def _note_failure(self, error: BaseException) -> None:
+        """Record the error that has ended the attempt."""
+        if self._undone is not None:
+            self._undone.note_end(error)
+
+    @property
+    def _must_check_calls(self) -> bool:
+        """Whether `_check_calls` has anything to do."""
+        return self._undone is not None and self._is_repeat
+
+    def _check_calls(self) -> None:
+        """Check the calls of an attempt that has returned against those of earlier ones. Blocks.
+
+        Raises `IdempotencyConflict`, or any error from the island.
+        """
+        if self._undone is not None:
+            self._undone.check(self._attempt.method, self._ids)
 
     def _count_optional_key(self) -> bool:
         """Count a key against the separate limit for queue calls. Returns False at the limit."""
@@ -213,7 +258,9 @@ class StepCalls(ContextOfRun, CallingStep):
         return self._identify(call).id
 
     def _id_for_run(self, call: Call, group: str) -> str:
-        id, _, numbered = self._identify(call)
+        id, _, numbered = call_id = self._identify(call)
+        if self._has_notes:
+            self._note_write(write_of(call), call_id)
         if self._version >= Version.REUSED_NUMBERS:
             self._starts[id] = numbered
         return id
@@ -223,7 +270,7 @@ class StepCalls(ContextOfRun, CallingStep):
         if (numbered := self._starts.pop(run_id, None)) is not None:
             numbered.on_sent(response)
 
-    def _identify(self, call: Call) -> _CallId:
+    def _identify(self, call: Call) -> CallId:
         """Return an ID for a call, derived from the full content of its arguments.
 
         Unlike a workflow method, a step may make different calls when it runs again, and those must
@@ -257,14 +304,14 @@ class StepCalls(ContextOfRun, CallingStep):
                 return self._id_for_repeat(method, digest, forms, is_portable)
         return self._next_id(digest)
 
-    def _next_id(self, digest: str) -> _CallId:
+    def _next_id(self, digest: str) -> CallId:
         with self._lock:
             numbered = self._numbers.take(digest)
-        return _CallId(id_of_call(self.call_id, digest, numbered.number), digest, numbered)
+        return CallId(id_of_call(self.call_id, digest, numbered.number), digest, numbered)
 
     def _id_for_repeat(
         self, method: Any, digest: str, forms: CallForms, is_portable: bool
-    ) -> _CallId:
+    ) -> CallId:
         """Return the ID for a call that an earlier attempt may have made with another digest."""
         earlier = self._earlier_calls or self._read_earlier_calls()
         digests = list(dict.fromkeys((digest, *(form.hex() for form in forms.earlier))))
@@ -301,6 +348,7 @@ class StepCalls(ContextOfRun, CallingStep):
         attempt = self._attempt
         with self._lock:
             self._numbers.close()
+            self._undone = None
         if self._changed_calls is None or attempt.step.target.is_repeatable:
             return
         if attempt.number > 1:

@@ -48,7 +48,8 @@ class StepNumbers(CallNumbers):
         for _ in range(min(2, len(self._pending))):
             call = self._pending.popleft()
             if call.response is not None and call.response.done():
-                call.on_sent(None if call.is_refused else NOT_REFUSED)
+                if not call.is_refused:
+                    call.on_sent(NOT_REFUSED)
             elif not call.is_unsent:
                 self._pending.append(call)
 

@@ -81,7 +81,7 @@ class FailedChildren:
         same error, because this one may have undone work or done something else in response.
         """
         self.error = error
-        chain = _ids_in_chain(error)
+        chain = ids_in_chain(error)
         raised = [each for each in self._failures if id(each.response.error) in chain]
         if raised or is_stopped:
             self.note_interruption()
@@ -149,7 +149,7 @@ class FailedChildren:
         return change_of(run.group, Store.plan_retry, self.parent, run.key, run.id, is_wanted)
 
 
-def _ids_in_chain(error: BaseException) -> set[int]:
+def ids_in_chain(error: BaseException) -> set[int]:
     """Return the object IDs of an error, its causes and any exception group members."""
     ids: set[int] = set()
     pending: list[BaseException | None] = [error]

@@ -34,6 +34,7 @@ class Version:
     AWAITED_STEPS: Final = 5  # a statement that discards a step fails the run
     PORTABLE_DIGESTS: Final = 5  # the digests of steps and their calls ignore the Python version
     REUSED_NUMBERS: Final = 5  # a step's call takes the number of an equal one that was refused
+    STEP_NOTES: Final = 5  # a step's attempts check their calls against each other's notes
     CHOSEN_KEYS: Final = 5  # a retry from a step needs `new_keys` if it would skip calls
 
     UNCHANGED_ACTORS: Final = 5  # a step that changes its actor fails the run

@@ -245,7 +245,7 @@ class RunStarter(NamedTuple):
             if key is not None and key.on_sent is not None:
                 key.on_sent(posted)
             elif (starter := current_step.get()) is not None:
-                starter._note_sent_start(id, posted)
+                starter._note_sent_start(id, posted)  # noqa: SLF001 - see `StepCalls`
         if sharing is not None:  # a run must exist before it can retain values
             try:
                 await waiter.result(response, limit_s=None)

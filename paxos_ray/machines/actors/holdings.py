@@ -52,6 +52,11 @@ class Holdings:
         rows = self._rows.items((holder, "\0", ""), (holder + "\0", "", ""))
         return ((first, second) for (_, first, second), _ in rows)
 
+    def keys_on(self, holder: str, name: str, after: str) -> Iterator[str]:
+        """Iterate over the second parts of the names in `named` that sort after `after`."""
+        rows = self._rows.items((holder, name, after + "\0"), (holder, name + "\0", ""))
+        return (key for (_, _, key), _ in rows)
+
     def named(self, holder: str, name: str) -> list[Holding]:
         """Return this exact holder's holdings whose two-part name starts with `name`."""
         rows = self._rows.items((holder, name, ""), (holder, name + "\0", ""))

@@ -161,6 +161,14 @@ class MessageRouter:
         if self.is_open(holder):
             self._keys.holdings.add((holder, name, key))
 
+    def forget_key(self, holder: str, name: str, key: str) -> None:
+        """See `IslandServices.forget_key`."""
+        self._keys.holdings.discard((holder, name, key))
+
+    def keys_on(self, holder: str, name: str, after: str) -> Iterator[str]:
+        """See `IslandServices.keys_on`."""
+        return self._keys.holdings.keys_on(holder, name, after)
+
     def keys_of(self, holder: str) -> Iterator[tuple[str, str]]:
         """See `IslandServices.keys_of`."""
         return self._keys.holdings.of(holder)

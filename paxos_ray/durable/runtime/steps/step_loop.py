@@ -2,11 +2,13 @@
 
 import asyncio
 import inspect
+import sys
 import threading
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import Context, ContextVar
+from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -17,6 +19,7 @@ from paxos_ray.durable.runtime.event_loops.loops import discard
 from paxos_ray.durable.runtime.event_loops.turn_loop import new_loop
 from paxos_ray.durable.runtime.ray_parent import outlasting_ray
 from paxos_ray.durable.runtime.steps.awaited_references import report_cancelled_waits
+from paxos_ray.durable.workflow_contexts.handled_errors import call_for_handler
 from paxos_ray.durable.workflows.steps import Attempt
 
 _THREADS_STUCK_S: Final = 10.0
@@ -60,6 +63,8 @@ class _Threads(LoopThreads):
         self._is_watching = False
 
     def submit(self, function: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        if (error := sys.exception()) is not None:
+            function = partial(call_for_handler, error, function)
         future = super().submit(function, *args, **kwargs)
         if (awaiting := current_awaiting.get()) is not None:
             awaiting.threads.add(future)

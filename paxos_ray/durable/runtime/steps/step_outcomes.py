@@ -35,7 +35,13 @@ from paxos_ray.durable.workflows.journal import (
 )
 from paxos_ray.durable.workflows.steps import Attempt, apply_retry_on, error_entry
 from paxos_ray.machines.classes.results import failure_of, raised
-from paxos_ray.machines.errors import DoNotRetry, OperationFailed, TooLarge, format_error
+from paxos_ray.machines.errors import (
+    DoNotRetry,
+    IdempotencyConflict,
+    OperationFailed,
+    TooLarge,
+    format_error,
+)
 
 _FUTILE: Final = "\nThere is no further attempt, because a retry of the child would run no step."
 
@@ -49,11 +55,19 @@ class StepOutcomes:
         self._values = values
 
     def success(self, attempt: Attempt, result: Any) -> Entry:
-        """Return the entry for an attempt whose function returned."""
+        """Return the entry for an attempt whose function returned.
+
+        Blocks if the attempt's context has `_must_check_calls`.
+        """
         # The function may have caught the error from a rejected import, in which case its result is
         # not what the run's own code would produce.
         if (guard := import_guard.get()) and attempt.context in guard.refused:
             return self.failure(attempt, ImportError(guard.refusal))
+        if attempt.context._must_check_calls:  # noqa: SLF001 - internal API
+            try:
+                attempt.context._check_calls()  # noqa: SLF001 - internal API
+            except Exception as error:  # noqa: BLE001 - any error goes to the workflow method
+                return self.failure(attempt, error, isinstance(error, IdempotencyConflict))
         code = attempt.context._group.code  # noqa: SLF001 - internal API
         try:
             payload = self._values.pack(attempt, result)
@@ -70,6 +84,7 @@ class StepOutcomes:
         """
         if attempt.failed_children is not None:
             attempt.failed_children.note_end(error, is_stopped=attempt.is_over)
+        attempt.context._note_failure(error)  # noqa: SLF001 - internal API
         attempt.context._warn_of_grants(f"the step {attempt.method}")  # noqa: SLF001
         with HomeClientScope(self._client):
             error = for_user(error, actor=None, exit_advice=STEP_EXIT_ADVICE)

@@ -164,6 +164,7 @@ class StepRunner:
             if not is_plain and inspect.isawaitable(result) and not isinstance(result, Run):
                 # The work starts only when the event loop gets to it, which may be much later.
                 attempt.is_called = False
+                attempt.context._thread = None  # noqa: SLF001 - internal API
                 self._tasks.start(partial(self._continue_in_loop, attempt, result), result)
                 return None
         except BaseException as error:  # noqa: BLE001 - any error goes to the workflow method
@@ -265,7 +266,7 @@ class StepRunner:
                     await asyncio.sleep(0)  # raises the `CancelledError`
             if attempt.is_ray_task and attempt.step.options.by_reference:
                 stored = await self._values.store_by_task(attempt, awaitable)
-            entry = stored or self._outcomes.success(attempt, await awaitable)
+            entry = stored or await self._success_in_loop(attempt, await awaitable)
         except BaseException as error:  # noqa: BLE001 - any error goes to the workflow method
             if self._may_end_program(error):
                 with suppress(asyncio.CancelledError):  # the attempt still needs its report
@@ -282,6 +283,11 @@ class StepRunner:
                 await self._tasks.end_ray_tasks(awaiting)
             attempt.task = None
         return entry, stored is not None
+
+    async def _success_in_loop(self, attempt: Attempt, result: Any) -> Entry:
+        if attempt.context._must_check_calls:  # noqa: SLF001 - internal API
+            return await asyncio.to_thread(self._outcomes.success, attempt, result)
+        return self._outcomes.success(attempt, result)
 
     def _watch_ray_task(self, attempt: Attempt, reference: Any) -> asyncio.Task[Exception] | None:
         """Cancel a Ray task if its placement group, when it has one, is removed.

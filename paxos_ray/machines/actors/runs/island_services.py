@@ -100,6 +100,12 @@ class IslandServices(Protocol):
     def note_key(self, holder: str, name: str, key: str) -> None:
         """Make `keys_of` list a key that is not stored, until its holder releases it."""
 
+    def forget_key(self, holder: str, name: str, key: str) -> None:
+        """Reverse `note_key`."""
+
+    def keys_on(self, holder: str, name: str, after: str) -> Iterator[str]:
+        """Iterate in order over a step's keys for one object, starting after the key `after`."""
+
     def keys_of(self, holder: str) -> Iterator[tuple[str, str]]:
         """Iterate over a step's idempotency keys as (object, key) pairs."""
 

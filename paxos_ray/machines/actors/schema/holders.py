@@ -25,6 +25,9 @@ STEP: Final = ""
 Its key is the tag of a step that is releasing what it retains.
 """
 
+NOTES: Final = "\0 notes"
+"""A sentinel object name among a step's keys. Its keys are the notes of the step's attempts."""
+
 RESULT_GONE: Final = b"the result of this call is not stored any more"
 """A sentinel that replaces a call's digest. No real digest has its length."""
 

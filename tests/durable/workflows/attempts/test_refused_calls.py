@@ -43,6 +43,12 @@ def test_a_run_from_an_earlier_release_keeps_its_numbering(host_steps, monkeypat
     assert host_steps.account.balance() == 300
 
 
+def test_the_repeated_call_has_a_new_call_id(host_steps):
+    host_steps.run(withdraw, fail_once)
+    refused, applied = outside.notes
+    assert refused != applied
+
+
 def jobs():
     return context().island.queue("jobs")
 
@@ -66,8 +72,7 @@ def test_an_item_is_added_once_after_the_queue_was_full(island, host_steps, how)
 
 async def put_equal_items():
     waiting = [asyncio.ensure_future(jobs().put_async("job"))]
-    while is_first() and not context()._attempt.keys:
-        await asyncio.sleep(0.001)
+    await asyncio.sleep(0)  # lets the task send the item
     await jobs().size.remote()  # by now, the queue has refused the first item
     waiting.append(asyncio.ensure_future(jobs().put_async("job")))
     await jobs().resize.remote(None)

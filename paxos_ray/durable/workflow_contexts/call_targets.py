@@ -1,0 +1,55 @@
+"""Says which object or actor a step's call changes, and how."""
+
+from typing import Any, NamedTuple
+
+from paxos_ray.durable.calling.call_keys import NumberedCall
+from paxos_ray.handles.counter import SetValue
+from paxos_ray.handles.idempotency import MethodWithKey
+from paxos_ray.handles.methods import Method
+from paxos_ray.handles.sending import Call
+from paxos_ray.machines.operations import unqualified
+from paxos_ray.machines.standard import roles
+from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.roles import Role
+
+
+class CallId(NamedTuple):
+    """A call's ID, its digest and its number among equal calls."""
+
+    id: str
+    digest: str
+    numbered: NumberedCall
+
+
+class CallTarget(NamedTuple):
+    """The recipient of a call. `object` is an object or a group, and `actor` an encoded key."""
+
+    island: str
+    object: str
+    actor: str = ""
+
+
+class Write(NamedTuple):
+    """A call that changes its target. `method` is for messages to the user."""
+
+    target: CallTarget
+    method: str
+    role: Role
+
+    @property
+    def name(self) -> str:
+        """The target and the method, without an actor's key, which may have to be erased."""
+        return f"{self.target.object}.{self.method}"
+
+
+def write_of(call: Call) -> Write:
+    """Describe a call that gets an automatic key or run ID."""
+    handle: Any = call[0]
+    if isinstance(handle, MethodWithKey):
+        handle = handle.args[0]._keyed_method(handle.func.__name__)  # noqa: SLF001 - internal API
+    island = handle._client.island  # noqa: SLF001 - internal API
+    if not isinstance(handle, Method):  # a `Run`, for a signal or a request
+        return Write(CallTarget(island, handle.group, handle._actor), "signal", roles.WRITE)  # noqa: SLF001
+    name, method = handle._object, handle._method  # noqa: SLF001 - internal API
+    role = roles.SET if isinstance(handle, SetValue) else declaration_of(method).role
+    return Write(CallTarget(island, name, getattr(handle, "_actor", "")), unqualified(method), role)
