@@ -42,6 +42,8 @@ class Checkpoint(NamedTuple):
     """How many values the step has emitted so far, or None if unknown."""
     free_numbers: tuple[tuple[str, int, int], ...] = ()
     """A `FreeNumber` for each refused call that the step has not repeated yet."""
+    rounds: dict[str, int] | None = None
+    """The round of each object whose `clear` the step has repeated. See `RepeatedClears`."""
 
     def pack(self) -> bytes:
         """Serialize the checkpoint, or raise `TooLarge` if it tracks too many calls."""

@@ -309,6 +309,7 @@ class StepContext(StepCalls):
         checkpoint = Checkpoint.unpack(self._checkpoint)
         self._count_calls(checkpoint.calls or {})
         if is_first_read:
+            self._rounds_at_checkpoint(checkpoint.rounds or {})
             with self._lock:
                 self._numbers.resume(map(FreeNumber._make, checkpoint.free_numbers))
                 self._outputs = checkpoint.outputs
@@ -375,7 +376,10 @@ class StepContext(StepCalls):
             free = self._numbers.free()
             self._numbers.resume(free)
         plain_free = tuple((digest, number, tries) for digest, number, tries in free)
-        packed = Checkpoint(payload, code.generation, calls, self._outputs, plain_free).pack()
+        rounds = self._rounds_at_checkpoint({})
+        packed = Checkpoint(
+            payload, code.generation, calls, self._outputs, plain_free, rounds
+        ).pack()
         if not self._attempt.is_detached:
             return packed
         return with_digest(packed, value_digest(code, value, payload))

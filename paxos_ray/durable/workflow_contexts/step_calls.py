@@ -31,8 +31,9 @@ from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.call_targets import CallId, Write, write_of
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
-from paxos_ray.durable.workflow_contexts.earlier_calls import EarlierCalls
+from paxos_ray.durable.workflow_contexts.earlier_calls import EarlierCalls, HeldKeys, KeyName
 from paxos_ray.durable.workflow_contexts.handled_errors import handled_error
+from paxos_ray.durable.workflow_contexts.repeated_clears import RepeatedClears
 from paxos_ray.durable.workflow_contexts.step_numbers import StepNumbers
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords
 from paxos_ray.durable.workflow_contexts.undone_calls import UndoneCalls
@@ -94,7 +95,7 @@ class StepCalls(ContextOfRun, CallingStep):
 
     __slots__ = (
         *("_attempt", "_changed_calls", "_earlier_calls", "_numbers", "_optional_keys"),
-        *("_queries", "_starts", "_thread", "_undone", "_version"),
+        *("_clears", "_queries", "_starts", "_thread", "_undone", "_version"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
@@ -109,6 +110,7 @@ class StepCalls(ContextOfRun, CallingStep):
         self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
         self._thread: int | None = threading.get_ident()  # None once a coroutine has taken over
         self._undone: UndoneCalls | None = None  # created for the first call
+        self._clears: RepeatedClears | None = None  # see `_prepare_rerun`
         self._is_holder = attempt.step.holds
 
     @property
@@ -185,14 +187,30 @@ class StepCalls(ContextOfRun, CallingStep):
             called_ms = self._attempt.step.called_ms
             if called_ms and self._group.now_ms() - called_ms >= _KEY_TTL_MS - _KEY_MARGIN_MS:
                 self._group.warn(expired_key_warning(self._attempt.method, island))
-        holder = self._step_holder_on(self._group.island_id)
-        id, _, numbered = call_id = self._identify(call)
-        if self._has_notes:
-            self._note_write(write_of(call), call_id)
-        on_sent = numbered.on_sent if self._version >= Version.REUSED_NUMBERS else None
+        if not self._has_notes:
+            id = self._identify(call)
+            return self._key_named(KeyName(id.id), id.numbered)
+        write = write_of(call)
+        clears = self._clears if self._group.is_own[island] else None
+        id = self._identify(call, clears is not None and write.target.object in clears.refills)
+        name = KeyName(id.id) if clears is None else clears.add(write, call, id, self._key_named)
+        self._note_write(write, id)
+        return self._key_named(name, id.numbered)
+
+    def _key_named(self, name: KeyName, numbered: NumberedCall | None = None) -> IdempotencyKey:
+        self._check_replaced()
+        key = with_holder(str(name), self._step_holder_on(self._group.island_id))
+        if numbered is None or self._version < Version.REUSED_NUMBERS:
+            return IdempotencyKey(key, _KEY_TTL_MS, self._attempt.keys)
         return IdempotencyKey(
-            with_holder(id, holder), _KEY_TTL_MS, self._attempt.keys, on_sent, numbered.tries
+            key, _KEY_TTL_MS, self._attempt.keys, numbered.on_sent, numbered.tries
         )
+
+    def _check_replaced(self) -> None:
+        """Keep a replaced attempt's cleanup from undoing calls that the next attempt relies on."""
+        if self._attempt.is_replaced:
+            self._attempt.has_noticed = True
+            raise TurnCancelled(f"another attempt at {self._attempt.method} has replaced this one")
 
     @property
     def _has_notes(self) -> bool:
@@ -207,10 +225,20 @@ class StepCalls(ContextOfRun, CallingStep):
         step = self._invocation.actor_key, self.run_id, self._attempt.step.tag
         return StepRecords(client, self._group.name, *step)
 
+    def _prepare_rerun(self) -> None:
+        """Let an attempt other than the first compare its calls with those made before."""
+        if self._has_notes:
+            self._clears = RepeatedClears(HeldKeys(self._records), self.call_id, self._ids)
+
+    def _rounds_at_checkpoint(self, stored: dict[str, int]) -> dict[str, int]:
+        return {} if self._clears is None else self._clears.at_checkpoint(stored)
+
     def _note_write(self, write: Write, id: CallId) -> None:
         with self._lock:
             if self._undone is None:
-                self._undone = UndoneCalls(self._records, self._attempt.number, self._is_repeat)
+                self._undone = UndoneCalls(
+                    self._records, self._attempt.number, self._clears is not None
+                )
             undone = self._undone
         noting = undone.add(write, id, handled_error(self._thread))
         if noting is not None and _may_block():  # a call to an actor could overtake the note
@@ -225,15 +253,16 @@ class StepCalls(ContextOfRun, CallingStep):
     @property
     def _must_check_calls(self) -> bool:
         """Whether `_check_calls` has anything to do."""
-        return self._undone is not None and self._is_repeat
+        return self._undone is not None and self._clears is not None
 
     def _check_calls(self) -> None:
-        """Check the calls of an attempt that has returned against those of earlier ones. Blocks.
+        """Reconcile the calls of an attempt that has returned with earlier attempts'. Blocks.
 
         Raises `IdempotencyConflict`, or any error from the island.
         """
-        if self._undone is not None:
-            self._undone.check(self._attempt.method, self._ids)
+        if self._undone is not None and self._clears is not None:
+            self._undone.check(self._attempt.method, self._ids, self._clears.refills)
+            self._clears.finish(self._key_named)
 
     def _count_optional_key(self) -> bool:
         """Count a key against the separate limit for queue calls. Returns False at the limit."""
@@ -270,17 +299,13 @@ class StepCalls(ContextOfRun, CallingStep):
         if (numbered := self._starts.pop(run_id, None)) is not None:
             numbered.on_sent(response)
 
-    def _identify(self, call: Call) -> CallId:
+    def _identify(self, call: Call, may_differ: bool = False) -> CallId:
         """Return an ID for a call, derived from the full content of its arguments.
 
         Unlike a workflow method, a step may make different calls when it runs again, and those must
-        get different IDs.
+        get different IDs. That causes a warning unless the call `may_differ`.
         """
-        # A replaced attempt gets no more IDs. Its cleanup might undo calls that the next attempt
-        # assumes were made.
-        if self._attempt.is_replaced:
-            self._attempt.has_noticed = True
-            raise TurnCancelled(f"another attempt at {self._attempt.method} has replaced this one")
+        self._check_replaced()
         if self._attempt.step.target.is_repeatable:  # the step is this one call
             return self._next_id("")
         method, args, kwargs = call
@@ -296,7 +321,7 @@ class StepCalls(ContextOfRun, CallingStep):
             ) from error
         is_portable = version >= Version.PORTABLE_DIGESTS
         digest = (forms.portable if forms and is_portable else own).hex()
-        if (changed := self._changed_calls) is not None:
+        if (changed := self._changed_calls) is not None and not may_differ:
             changed.add(self.call_id, self._attempt.number, call, handle_digest, digest)
         # A function's portable form changes when a deployment adds its text.
         if forms and self._has_run_before and (forms.has_code or not is_portable):
@@ -348,7 +373,7 @@ class StepCalls(ContextOfRun, CallingStep):
         attempt = self._attempt
         with self._lock:
             self._numbers.close()
-            self._undone = None
+            self._undone = self._clears = None
         if self._changed_calls is None or attempt.step.target.is_repeatable:
             return
         if attempt.number > 1:

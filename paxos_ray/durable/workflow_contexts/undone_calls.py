@@ -11,7 +11,7 @@ a `try` and its `finally`. Otherwise it fails when it would have succeeded.
 
 import threading
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -150,15 +150,16 @@ class UndoneCalls:
             withdrawn = self._withdraw(self._unfixed_in(error))
             self._send([call.note for call in self._noted], withdrawn)
 
-    def check(self, step: str, counts: Mapping[str, int]) -> None:
+    def check(self, step: str, counts: Mapping[str, int], refilled: Container[str]) -> None:
         """Raise `IdempotencyConflict` if the attempt must not succeed. Blocks.
 
-        `counts` has its number of calls by digest, including those before its checkpoint.
+        `counts` has its number of calls by digest, including those before its checkpoint. The
+        `refilled` objects contain only its own values, whatever earlier attempts did to them.
         """
         for note in map(_Note._make, self._records.notes(_KIND) if self.repeatable else ()):
             if note.attempt != self._attempt and counts.get(note.digest, 0) < note.number:
                 for id, name in reversed(note.undone):
-                    if id in self.repeatable:
+                    if id in self.repeatable and self.repeatable[id].object not in refilled:
                         text = _CONFLICT.format(step=step, call=name, undo=note.name)
                         raise IdempotencyConflict(text)
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from paxos_ray.machines.context import Context
 from paxos_ray.machines.errors import OutOfRange, island_full
@@ -17,6 +17,8 @@ from paxos_ray.machines.values.limits import all_plain
 from paxos_ray.machines.values.paged_snapshot import Frozen, thaw
 from paxos_ray.machines.values.reprs import describe_number
 from paxos_ray.machines.values.sizes import heft_of
+
+_ADD: Final = replace(roles.WRITE, effect=roles.Effect.ADD)
 
 
 class List[V = Any](Standard):
@@ -44,7 +46,7 @@ class List[V = Any](Standard):
         self._rows: Pages[int, tuple[V]] = Pages()  # keyed by consecutive numbers
         self._first = 0  # the number of the first value, or of the next one if there is none
 
-    @change(roles.WRITE, value=PLAIN)
+    @change(_ADD, value=PLAIN)
     def append(self, context: Context, value: V) -> int:
         """Add a value to the end and return the new length.
 
@@ -57,7 +59,7 @@ class List[V = Any](Standard):
         context.publish(("added", index, value))
         return index + 1
 
-    @change(roles.WRITE, values=SEVERAL)
+    @change(replace(roles.WRITE, effect=roles.Effect.ADD_MANY), values=SEVERAL)
     def extend(self, context: Context, values: Sequence[V]) -> int:
         """Atomically add several values to the end and return the new length.
 
@@ -68,7 +70,7 @@ class List[V = Any](Standard):
             self.append(context, value)
         return len(self._rows)
 
-    @change(roles.WRITE, value=PLAIN)
+    @change(_ADD, value=PLAIN)
     def appendleft(self, context: Context, value: V) -> int:
         """Add a value to the front and return the new length.
 
@@ -138,7 +140,7 @@ class List[V = Any](Standard):
             context.publish(("trimmed", low, high))
         return removed
 
-    @change(replace(roles.WRITE, is_cleanup=True))
+    @change(replace(roles.WRITE, is_cleanup=True, effect=roles.Effect.CLEAR))
     def clear(self, context: Context) -> int:
         """Remove all values and return how many were removed."""
         return self.trim(context, 0, 0)

@@ -10,7 +10,7 @@ from paxos_ray.machines.standard import roles
 from paxos_ray.machines.standard.base import BySession, natural, session_of, whole_ms
 from paxos_ray.machines.standard.leases import GONE, WAITING
 from paxos_ray.machines.standard.method_spec import change, query, since
-from paxos_ray.machines.standard.queue_items import PRODUCE, RELEASE_WITH_DATA, REMOVE
+from paxos_ray.machines.standard.queue_items import CLEAR, PRODUCE, RELEASE_WITH_DATA
 from paxos_ray.machines.standard.queue_jobs import DEAD, Jobs, ready_at
 from paxos_ray.machines.values.argument_kinds import (
     DELAY,
@@ -55,7 +55,9 @@ KeptRequest = tuple[int, int | None, int]
 """A kept request: `(keep_ms, expires, bytes)`. `expires` is None until it is answered."""
 
 
-_REQUEST: Final = replace(PRODUCE, holds_if=lambda arguments: arguments.get("keep_ms") is None)
+_REQUEST: Final = replace(
+    PRODUCE, effect=roles.Effect.OTHER, holds_if=lambda arguments: arguments.get("keep_ms") is None
+)
 
 
 class Queue[V = Any](Jobs[V]):
@@ -211,7 +213,7 @@ class Queue[V = Any](Jobs[V]):
 
     # -- the whole queue ----------------------------------------------------------------------
 
-    @change(REMOVE)
+    @change(CLEAR)
     def clear(self, context: Context) -> int:
         """Remove all items except taken and dead ones, and return how many were removed."""
         requested = [id for id in self._request_by_item if id in self._items]

@@ -55,9 +55,10 @@ ItemWaiter = tuple[tuple[int, ...], int | None]
 """A request that is waiting for an item: `(session, lease_ms)`."""
 
 
-PRODUCE: Final = replace(roles.WRITE, is_key_optional=True)
+PRODUCE: Final = replace(roles.WRITE, is_key_optional=True, effect=roles.Effect.ADD)
 ADJUST: Final = replace(roles.SET, is_key_optional=True)
 REMOVE: Final = replace(ADJUST, is_cleanup=True, ends=Ends.ANY)
+CLEAR: Final = replace(REMOVE, effect=roles.Effect.CLEAR)
 RELEASE_WITH_DATA: Final = replace(roles.RELEASE, is_cleanup=False)
 
 
@@ -242,7 +243,7 @@ class Items[V = Any](LeasedObject):
         self.held[delivery] = session, id, expires
         return expires
 
-    @change(REMOVE)
+    @change(CLEAR)
     def clear(self, context: Context) -> int:
         """Remove all items that are not taken and return how many were removed."""
         was_full, dropped = self._is_full(), len(self._items)

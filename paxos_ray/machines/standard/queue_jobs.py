@@ -85,7 +85,12 @@ class Jobs[V = Any](Items[V]):
         return id
 
     @since(Feature.QUEUE_JOBS)
-    @change(PRODUCE, values=SEVERAL, priority=INTEGER, delay_ms=maybe(DELAY))
+    @change(
+        replace(PRODUCE, effect=roles.Effect.ADD_MANY),
+        values=SEVERAL,
+        priority=INTEGER,
+        delay_ms=maybe(DELAY),
+    )
     def put_many(
         self,
         context: Context,

@@ -56,6 +56,15 @@ class Ends(Enum):
     ANY = auto()
 
 
+class Effect(Enum):
+    """What a write does to the values of a queue, list or set."""
+
+    OTHER = auto()
+    CLEAR = auto()
+    ADD = auto()
+    ADD_MANY = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Role:
     """What a method does, as far as clients must know.
@@ -70,6 +79,7 @@ class Role:
         holds_if: Returns whether a call leaves something that belongs to the session. By default,
             only requests do.
         holds_key: Whether what such a call leaves is the key that is its first argument.
+        effect: Lets a step that runs again with other values repeat its `clear`.
         lease: The parameter that contains the length of the grant's lease.
     """
 
@@ -81,6 +91,7 @@ class Role:
     holds_key: bool = False
     ends: Ends = Ends.NOTHING
     lease: str | None = None
+    effect: Effect = Effect.OTHER
 
 
 WRITE: Final = Role(Action.WRITE)

@@ -1,6 +1,7 @@
 """The replicated set: unique values in insertion order."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 from paxos_ray.machines.context import MANY_EVENTS, Context
@@ -56,7 +57,7 @@ class Set[V = Any](Standard):
         self._numbers: dict[Any, int] = {}
 
     @compares(_value)
-    @change(roles.SET, value=PLAIN)
+    @change(replace(roles.SET, effect=roles.Effect.ADD), value=PLAIN)
     def add(self, context: Context, value: V) -> bool:
         """Add a value and return whether it was new.
 
@@ -73,7 +74,7 @@ class Set[V = Any](Standard):
         return True
 
     @compares(_values)
-    @change(roles.SET, values=SEVERAL)
+    @change(replace(roles.SET, effect=roles.Effect.ADD_MANY), values=SEVERAL)
     def add_many(self, context: Context, values: Sequence[V]) -> int:
         """Atomically add several values and return how many were new.
 
@@ -107,7 +108,7 @@ class Set[V = Any](Standard):
         """
         return sum([self.remove(context, value) for value in values])
 
-    @change(roles.DELETE)
+    @change(replace(roles.DELETE, effect=roles.Effect.CLEAR))
     def clear(self, context: Context) -> int:
         """Remove all values and return how many were removed."""
         count = len(self._values)

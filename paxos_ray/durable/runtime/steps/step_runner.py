@@ -191,6 +191,7 @@ class StepRunner:
         current_step.set(attempt.context)
         receiver.set(runner.code.answers)
         if attempt.number > 1 and attempt.context._is_repeat:  # noqa: SLF001 - internal API
+            attempt.context._prepare_rerun()  # noqa: SLF001 - internal API
             name = f"the step {attempt.method}"
             repeats[attempt.context] = Repeat(name, True, self._client.core, self._runner.warn)
         current_execution.set(None)
