@@ -1,6 +1,6 @@
 """Says which object or actor a step's call changes, and how."""
 
-from typing import Any, NamedTuple
+from typing import Final, NamedTuple
 
 from paxos_ray.durable.calling.call_keys import NumberedCall
 from paxos_ray.handles.counter import SetValue
@@ -21,6 +21,10 @@ class CallId(NamedTuple):
     numbered: NumberedCall
 
 
+WITHOUT_KEY: Final = CallId("", "no key", NumberedCall(1))
+"""Stands for a call past the limit of keys, which no attempt counts as repeated."""
+
+
 class CallTarget(NamedTuple):
     """The recipient of a call. `object` is an object or a group, and `actor` an encoded key."""
 
@@ -35,6 +39,8 @@ class Write(NamedTuple):
     target: CallTarget
     method: str
     role: Role
+    entry: str | None = None
+    """The map key that the call changes, or None if it may change anything."""
 
     @property
     def name(self) -> str:
@@ -44,7 +50,7 @@ class Write(NamedTuple):
 
 def write_of(call: Call) -> Write:
     """Describe a call that gets an automatic key or run ID."""
-    handle: Any = call[0]
+    handle, args, _ = call
     if isinstance(handle, MethodWithKey):
         handle = handle.args[0]._keyed_method(handle.func.__name__)  # noqa: SLF001 - internal API
     island = handle._client.island  # noqa: SLF001 - internal API
@@ -52,4 +58,6 @@ def write_of(call: Call) -> Write:
         return Write(CallTarget(island, handle.group, handle._actor), "signal", roles.WRITE)  # noqa: SLF001
     name, method = handle._object, handle._method  # noqa: SLF001 - internal API
     role = roles.SET if isinstance(handle, SetValue) else declaration_of(method).role
-    return Write(CallTarget(island, name, getattr(handle, "_actor", "")), unqualified(method), role)
+    target = CallTarget(island, name, getattr(handle, "_actor", ""))
+    entry = args[0] if role.is_per_key and args and type(args[0]) is str else None
+    return Write(target, unqualified(method), role, entry)

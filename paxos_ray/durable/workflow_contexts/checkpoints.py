@@ -11,8 +11,9 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.client.home import HomeClientScope
+from paxos_ray.durable.calling.call_keys import MAX_KEYS
 from paxos_ray.durable.states.actor_class import ActorClass
-from paxos_ray.durable.workflow_contexts.step_calls import MAX_KEYS
+from paxos_ray.durable.workflow_contexts.key_limit import Budget
 from paxos_ray.machines.classes.call_digest import content_digest
 from paxos_ray.machines.errors import (
     InvalidArguments,
@@ -22,7 +23,7 @@ from paxos_ray.machines.errors import (
 
 MAX_CHECKPOINT_BYTES: Final = 1 << 20
 
-MAX_CHECKPOINT_CALLS: Final = 2 * MAX_KEYS
+MAX_CHECKPOINT_CALLS: Final = len(Budget) * MAX_KEYS
 """The maximum number of distinct calls and starts in a checkpoint, across all attempts."""
 
 
@@ -44,6 +45,8 @@ class Checkpoint(NamedTuple):
     """A `FreeNumber` for each refused call that the step has not repeated yet."""
     rounds: dict[str, int] | None = None
     """The round of each object whose `clear` the step has repeated. See `RepeatedClears`."""
+    overflows: int = 0
+    """How many checkpoints have followed calls without keys. See `KeyLimit`."""
 
     def pack(self) -> bytes:
         """Serialize the checkpoint, or raise `TooLarge` if it tracks too many calls."""

@@ -309,7 +309,9 @@ class StepContext(StepCalls):
         checkpoint = Checkpoint.unpack(self._checkpoint)
         self._count_calls(checkpoint.calls or {})
         if is_first_read:
-            self._rounds_at_checkpoint(checkpoint.rounds or {})
+            if self._clears is not None:
+                self._clears.at_checkpoint(checkpoint.rounds or {})
+            self._key_limit().resume(checkpoint.overflows)
             with self._lock:
                 self._numbers.resume(map(FreeNumber._make, checkpoint.free_numbers))
                 self._outputs = checkpoint.outputs
@@ -337,7 +339,7 @@ class StepContext(StepCalls):
         Raises:
             TurnCancelled: The step was cancelled. See `is_cancelled`.
             InvalidArguments: The value cannot be pickled.
-            TooLarge: The value is too large, or the step has made more than 20,000 distinct calls
+            TooLarge: The value is too large, or the step has made more than 30,000 distinct calls
                 that use automatic idempotency keys or run IDs.
             ProcessForked: The caller is a forked process.
 
@@ -375,10 +377,14 @@ class StepContext(StepCalls):
             calls = dict(self._ids)
             free = self._numbers.free()
             self._numbers.resume(free)
-        plain_free = tuple((digest, number, tries) for digest, number, tries in free)
-        rounds = self._rounds_at_checkpoint({})
         packed = Checkpoint(
-            payload, code.generation, calls, self._outputs, plain_free, rounds
+            payload,
+            code.generation,
+            calls,
+            self._outputs,
+            tuple((digest, number, tries) for digest, number, tries in free),
+            None if self._clears is None else self._clears.at_checkpoint({}),
+            0 if self._limit is None else self._limit.at_checkpoint(),
         ).pack()
         if not self._attempt.is_detached:
             return packed

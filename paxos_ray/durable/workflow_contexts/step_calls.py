@@ -29,10 +29,21 @@ from paxos_ray.durable.context import ActorGroup
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
-from paxos_ray.durable.workflow_contexts.call_targets import CallId, Write, write_of
+from paxos_ray.durable.workflow_contexts.call_targets import WITHOUT_KEY, CallId, Write, write_of
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
-from paxos_ray.durable.workflow_contexts.earlier_calls import EarlierCalls, HeldKeys, KeyName
+from paxos_ray.durable.workflow_contexts.earlier_calls import (
+    UNKNOWN,
+    EarlierCalls,
+    HeldKeys,
+    KeyName,
+)
 from paxos_ray.durable.workflow_contexts.handled_errors import handled_error
+from paxos_ray.durable.workflow_contexts.key_limit import (
+    Budget,
+    KeyLimit,
+    limit_in_old_journal,
+    may_be_doubled_error,
+)
 from paxos_ray.durable.workflow_contexts.repeated_clears import RepeatedClears
 from paxos_ray.durable.workflow_contexts.step_numbers import StepNumbers
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords
@@ -60,15 +71,11 @@ from paxos_ray.machines.errors import (
     CircularCall,
     DoNotRetry,
     InvalidArguments,
-    TooLarge,
     TurnCancelled,
     format_error,
 )
 from paxos_ray.machines.operations import Operation
 from paxos_ray.wire.errors import PaxosError
-
-MAX_KEYS: Final = 10_000
-"""The maximum number of idempotency keys per attempt. Key capacity is shared island-wide."""
 
 _KEY_TTL_MS: Final = 24 * DEFAULT_TTL_MS
 """The lifetime of a key that no step retains: one day."""
@@ -94,7 +101,7 @@ class StepCalls(ContextOfRun, CallingStep):
     """
 
     __slots__ = (
-        *("_attempt", "_changed_calls", "_earlier_calls", "_numbers", "_optional_keys"),
+        *("_attempt", "_changed_calls", "_earlier_calls", "_numbers", "_limit", "_held"),
         *("_clears", "_queries", "_starts", "_thread", "_undone", "_version"),
     )
 
@@ -104,7 +111,8 @@ class StepCalls(ContextOfRun, CallingStep):
         self._changed_calls: ChangedCalls | None = None  # `StepRunner` sets it
         self._earlier_calls: EarlierCalls | None = None  # read on first use
         self._queries: set[Response[Any]] = set()  # the pending calls that are queries
-        self._optional_keys = 0
+        self._limit: KeyLimit | None = None  # created on first use
+        self._held: HeldKeys | None = None  # see `_prepare_rerun`
         self._version, _ = parse_seed(attempt.step.seed)
         self._numbers = StepNumbers(self._ids)
         self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
@@ -175,27 +183,58 @@ class StepCalls(ContextOfRun, CallingStep):
     ) -> IdempotencyKey | None:
         if not self._attempt.step.options.idempotency_keys:
             return None
-        if is_optional:
-            if not self._count_optional_key():
-                return None
-        elif len(self._attempt.keys) - self._optional_keys >= MAX_KEYS:
-            raise TooLarge(
-                f"a step can make at most {MAX_KEYS:,} calls that get idempotency keys: use "
-                "several steps, or step.options(idempotency_keys=False)"
-            )
         if not self._group.is_own[island] and self._is_repeat:
             called_ms = self._attempt.step.called_ms
             if called_ms and self._group.now_ms() - called_ms >= _KEY_TTL_MS - _KEY_MARGIN_MS:
                 self._group.warn(expired_key_warning(self._attempt.method, island))
-        if not self._has_notes:
-            id = self._identify(call)
-            return self._key_named(KeyName(id.id), id.numbered)
+        budget = Budget.QUEUES if is_optional else Budget.OTHERS
+        if self._has_notes:
+            return self._checked_key(call, budget, is_own=bool(self._group.is_own[island]))
+        if not self._key_limit().take(budget):
+            self._group.warn(limit_in_old_journal(self._attempt.method, budget))
+            return None
+        id = self._identify(call)
+        return self._key_named(KeyName(id.id), id.numbered)
+
+    def _checked_key(self, call: Call, budget: Budget, is_own: bool) -> IdempotencyKey | None:
+        """Return a call's key, in view of the step's other attempts."""
+        self._check_replaced()
         write = write_of(call)
-        clears = self._clears if self._group.is_own[island] else None
-        id = self._identify(call, clears is not None and write.target.object in clears.refills)
-        name = KeyName(id.id) if clears is None else clears.add(write, call, id, self._key_named)
+        limit = self._key_limit()
+        is_within_limit = limit.take(Budget.OVERWRITES if write.role.is_repeatable else budget)
+        key = None
+        id = WITHOUT_KEY
+        if self._held is not None:
+            key, id = self._key_in_rerun(call, write, is_own, is_within_limit)
+        elif is_within_limit:
+            id = self._identify(call)
+            key = self._key_named(KeyName(id.id), id.numbered)
+        limit.note(write, has_key=key is not None)
         self._note_write(write, id)
-        return self._key_named(name, id.numbered)
+        return key
+
+    def _key_in_rerun(
+        self, call: Call, write: Write, is_own: bool, is_within_limit: bool
+    ) -> tuple[IdempotencyKey | None, CallId]:
+        """Return a call's key and ID. A key that the step already holds is used past the limit."""
+        assert self._held is not None
+        target = write.target.object
+        clears = self._clears if is_own else None
+        id = self._identify(call, may_differ=clears is not None and target in clears.refills)
+        name = KeyName(id.id) if clears is None else clears.add(write, call, id, self._key_named)
+        may_be_doubled = self._key_limit().may_be_doubled(write)
+        if is_within_limit and not may_be_doubled:
+            return self._key_named(name, id.numbered), id
+        held = self._held.on(target) if is_own else {UNKNOWN}
+        if name in held:
+            return self._key_named(name, id.numbered), id
+        with self._lock:
+            self._numbers.give_back(id.digest, id.numbered)
+        if clears is not None:
+            clears.give_up(target)
+        if may_be_doubled or (UNKNOWN in held and not write.role.is_repeatable):
+            raise may_be_doubled_error(self._attempt.method, write)
+        return None, WITHOUT_KEY
 
     def _key_named(self, name: KeyName, numbered: NumberedCall | None = None) -> IdempotencyKey:
         self._check_replaced()
@@ -228,10 +267,14 @@ class StepCalls(ContextOfRun, CallingStep):
     def _prepare_rerun(self) -> None:
         """Let an attempt other than the first compare its calls with those made before."""
         if self._has_notes:
-            self._clears = RepeatedClears(HeldKeys(self._records), self.call_id, self._ids)
+            self._held = HeldKeys(self._records)
+            self._clears = RepeatedClears(self._held, self.call_id, self._ids)
 
-    def _rounds_at_checkpoint(self, stored: dict[str, int]) -> dict[str, int]:
-        return {} if self._clears is None else self._clears.at_checkpoint(stored)
+    def _key_limit(self) -> KeyLimit:
+        with self._lock:
+            if self._limit is None:
+                self._limit = KeyLimit(self._records, is_repeat=self._held is not None)
+            return self._limit
 
     def _note_write(self, write: Write, id: CallId) -> None:
         with self._lock:
@@ -263,18 +306,6 @@ class StepCalls(ContextOfRun, CallingStep):
         if self._undone is not None and self._clears is not None:
             self._undone.check(self._attempt.method, self._ids, self._clears.refills)
             self._clears.finish(self._key_named)
-
-    def _count_optional_key(self) -> bool:
-        """Count a key against the separate limit for queue calls. Returns False at the limit."""
-        with self._lock:
-            if self._optional_keys < MAX_KEYS:
-                self._optional_keys += 1
-                return True
-        self._group.warn(
-            f"the step {self._attempt.method} made more than {MAX_KEYS:,} calls to queues. The "
-            "rest are not deduplicated if it runs again: use put_many, or several steps"
-        )
-        return False
 
     def _refusals(self) -> Collection[str]:
         return self._attempt.step.refusals

@@ -43,6 +43,16 @@ class StepNumbers(CallNumbers):
         self._pending.append(call)
         return call
 
+    def give_back(self, subject: str, call: NumberedCall) -> None:
+        """Take back the number of a call that gets no key, leaving no trace if possible."""
+        call.on_sent(None)
+        calls = self._open.get(subject, [])
+        if calls and calls[-1] is call and not call.tries and self.counts[subject] == call.number:
+            calls.pop()
+            self.counts[subject] -= 1
+            if call.number == 1:
+                del self.counts[subject], self._open[subject]
+
     def _drop_results(self) -> None:
         """Let go of two responses, if they have arrived, because results can be large."""
         for _ in range(min(2, len(self._pending))):

@@ -81,7 +81,7 @@ def _expected_in_transaction(transaction: Arguments, _result: Any) -> Iterator[t
             yield from _expected_if_different(arguments, was_equal=False)
 
 
-_PUT: Final = replace(roles.SET, holds_if=_is_ephemeral, holds_key=True)
+_PUT: Final = replace(roles.SET, holds_if=_is_ephemeral, holds_key=True, is_per_key=True)
 _DELETE_MANY: Final = replace(roles.DELETE, ends=Ends.ANY)
 _TRANSACTION: Final = replace(roles.WRITE, holds_if=_puts_ephemeral, ends=Ends.ANY)
 
@@ -231,7 +231,7 @@ class Map[V = Any](MapEntries):
         self._revise(context, key, row, new)
         return True
 
-    @change(roles.WRITE, key=TEXT, by=INTEGER)
+    @change(replace(roles.WRITE, is_per_key=True), key=TEXT, by=INTEGER)
     def increment(self, context: Context, key: str, by: int = 1) -> int:
         """Add to a key's integer value and return the new value.
 
@@ -254,7 +254,11 @@ class Map[V = Any](MapEntries):
         self._revise(context, key, row, total)
         return total
 
-    @change(replace(roles.DELETE, ends=Ends.FIRST_ARGUMENT), key=TEXT, version=maybe(POSITIVE))
+    @change(
+        replace(roles.DELETE, ends=Ends.FIRST_ARGUMENT, is_per_key=True),
+        key=TEXT,
+        version=maybe(POSITIVE),
+    )
     def delete(self, context: Context, key: str, version: int | None = None) -> bool:
         """Delete a key and return whether it was deleted.
 

@@ -72,8 +72,9 @@ class Role:
     Attributes:
         is_repeatable: Whether a second application is harmless, so that a call without an
             idempotency key needs no warning.
-        is_key_optional: Whether a step that makes too many such calls continues without keys
-            instead of failing. Only for methods whose calls had no keys in earlier releases.
+        is_key_optional: Whether the call counts toward a step's separate limit of keys for queues.
+            In a run with a journal version below 5, only such calls can continue past their limit.
+        is_per_key: Whether the call changes only the key that is its first argument.
         is_cleanup: Whether the call stores none of the caller's data, and may be needed to free
             something. A method or step can still make it after its actor was erased.
         holds_if: Returns whether a call leaves something that belongs to the session. By default,
@@ -92,6 +93,7 @@ class Role:
     ends: Ends = Ends.NOTHING
     lease: str | None = None
     effect: Effect = Effect.OTHER
+    is_per_key: bool = False
 
 
 WRITE: Final = Role(Action.WRITE)
