@@ -101,7 +101,7 @@ class StepCalls(ContextOfRun, CallingStep):
     """
 
     __slots__ = (
-        *("_attempt", "_changed_calls", "_earlier_calls", "_numbers", "_limit", "_held"),
+        *("_attempt", "_changed_calls", "_earlier_calls", "_numbering", "_limit", "_held"),
         *("_clears", "_queries", "_starts", "_thread", "_undone", "_version"),
     )
 
@@ -114,7 +114,7 @@ class StepCalls(ContextOfRun, CallingStep):
         self._limit: KeyLimit | None = None  # created on first use
         self._held: HeldKeys | None = None  # see `_prepare_rerun`
         self._version, _ = parse_seed(attempt.step.seed)
-        self._numbers = StepNumbers(self._ids)
+        self._numbering: StepNumbers | None = None  # created on first use
         self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
         self._thread: int | None = threading.get_ident()  # None once a coroutine has taken over
         self._undone: UndoneCalls | None = None  # created for the first call
@@ -359,6 +359,13 @@ class StepCalls(ContextOfRun, CallingStep):
             if changed is None or not changed.saw_first_attempt(self.call_id):
                 return self._id_for_repeat(method, digest, forms, is_portable)
         return self._next_id(digest)
+
+    @property
+    def _numbers(self) -> StepNumbers:
+        """The numbers of the attempt's calls. Hold `_lock` to use them."""
+        if self._numbering is None:
+            self._numbering = StepNumbers(self._ids)
+        return self._numbering
 
     def _next_id(self, digest: str) -> CallId:
         with self._lock:

@@ -293,11 +293,15 @@ class StepCaller:
     from a queue do not get keys, nor do calls from a Ray task or from a thread without the step's
     context. If the step runs again, such a call causes a warning unless you give it a key.
 
-    One step can use up to 10,000 idempotency keys, which count toward the island's key capacity.
-    They are retained as long as the step can run again: until its result is recorded, or until its
-    run completes, is cancelled, is deleted or continues as new. After a crash or an error, an
-    earlier attempt may still be running, so the keys are kept for another day. Results larger than
-    about 1 KB are not kept during that time, and the earlier attempt gets `TurnCancelled` instead.
+    If an attempt skips a call that an earlier one may have undone while it handled an error, the
+    step fails with `IdempotencyConflict`. After 10,000 calls, an attempt continues without keys,
+    and a later attempt that could double such a call raises `TooLarge`.
+
+    A step's idempotency keys count toward the island's key capacity. They are retained as long as
+    the step can run again: until its result is recorded, or until its run completes, is cancelled,
+    is deleted or continues as new. After a crash or an error, an earlier attempt may still be
+    running, so the keys are kept for another day. Results larger than about 1 KB are not kept
+    during that time, and the earlier attempt gets `TurnCancelled` instead.
     """
 
     __slots__ = ("_options",)

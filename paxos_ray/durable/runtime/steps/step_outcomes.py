@@ -63,7 +63,7 @@ class StepOutcomes:
         # not what the run's own code would produce.
         if (guard := import_guard.get()) and attempt.context in guard.refused:
             return self.failure(attempt, ImportError(guard.refusal))
-        if attempt.context._must_check_calls:  # noqa: SLF001 - internal API
+        if attempt.number > 1 and attempt.context._must_check_calls:  # noqa: SLF001
             try:
                 attempt.context._check_calls()  # noqa: SLF001 - internal API
             except Exception as error:  # noqa: BLE001 - any error goes to the workflow method

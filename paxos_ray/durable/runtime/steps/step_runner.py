@@ -267,7 +267,10 @@ class StepRunner:
                     await asyncio.sleep(0)  # raises the `CancelledError`
             if attempt.is_ray_task and attempt.step.options.by_reference:
                 stored = await self._values.store_by_task(attempt, awaitable)
-            entry = stored or await self._success_in_loop(attempt, await awaitable)
+            if (entry := stored) is None:
+                succeed = partial(self._outcomes.success, attempt, await awaitable)
+                blocks = attempt.number > 1 and attempt.context._must_check_calls  # noqa: SLF001
+                entry = await asyncio.to_thread(succeed) if blocks else succeed()
         except BaseException as error:  # noqa: BLE001 - any error goes to the workflow method
             if self._may_end_program(error):
                 with suppress(asyncio.CancelledError):  # the attempt still needs its report
@@ -284,11 +287,6 @@ class StepRunner:
                 await self._tasks.end_ray_tasks(awaiting)
             attempt.task = None
         return entry, stored is not None
-
-    async def _success_in_loop(self, attempt: Attempt, result: Any) -> Entry:
-        if attempt.context._must_check_calls:  # noqa: SLF001 - internal API
-            return await asyncio.to_thread(self._outcomes.success, attempt, result)
-        return self._outcomes.success(attempt, result)
 
     def _watch_ray_task(self, attempt: Attempt, reference: Any) -> asyncio.Task[Exception] | None:
         """Cancel a Ray task if its placement group, when it has one, is removed.
