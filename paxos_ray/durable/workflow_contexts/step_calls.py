@@ -102,7 +102,7 @@ class StepCalls(ContextOfRun, CallingStep):
 
     __slots__ = (
         *("_attempt", "_changed_calls", "_earlier_calls", "_numbering", "_limit", "_held"),
-        *("_clears", "_queries", "_starts", "_thread", "_undone", "_version"),
+        *("_clears", "_queries", "_starts", "_thread", "_undone"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
@@ -113,7 +113,6 @@ class StepCalls(ContextOfRun, CallingStep):
         self._queries: set[Response[Any]] = set()  # the pending calls that are queries
         self._limit: KeyLimit | None = None  # created on first use
         self._held: HeldKeys | None = None  # see `_prepare_rerun`
-        self._version, _ = parse_seed(attempt.step.seed)
         self._numbering: StepNumbers | None = None  # created on first use
         self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
         self._thread: int | None = threading.get_ident()  # None once a coroutine has taken over
@@ -131,6 +130,11 @@ class StepCalls(ContextOfRun, CallingStep):
         if self._attempt.is_over:
             self._attempt.has_noticed = True
         return self._attempt.has_noticed
+
+    @property
+    def _version(self) -> int:
+        """The version of the run's journal."""
+        return parse_seed(self._attempt.step.seed)[0]
 
     @property
     def _is_cleanup(self) -> bool:
