@@ -1,5 +1,6 @@
 """Each bug that the simulator misses fails an assertion in the test that it names."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -19,4 +20,4 @@ def test_a_bug_fails_its_test(name: str) -> None:
     command += ["-pno:cacheprovider", "--tb=line", f"tests/{unsimulated.BUGS[name].test}"]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert ran.returncode == pytest.ExitCode.TESTS_FAILED, ran.stdout + ran.stderr
-    assert "E   assert " in ran.stdout or "E   AssertionError: assert " in ran.stdout, ran.stdout
+    assert re.search("E   (AssertionError: )?(assert|wrong outcome) ", ran.stdout), ran.stdout

@@ -10,6 +10,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
+from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps
+from paxos_ray.durable.workflows.client.going_back import RewindPlan
 from paxos_ray.handles.grants import GrantCall
 from paxos_ray.handles.methods import Method
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
@@ -29,6 +32,7 @@ class Bug(NamedTuple):
 
 _GRANTS = "handles/test_grants.py::test_a_holder_is_still_told_after_"
 _EXITS = "transport/test_process_exits.py::"
+_RERUNS = "durable/reruns/test_reruns.py::test_a_larger_sample"
 
 BUGS = {
     "resize_cancels_a_waiter_that_fits": Bug(
@@ -94,6 +98,25 @@ BUGS = {
         "all(scans)",
         "any(scans)",
         f"{_EXITS}test_one_scan_that_misses_a_worker_proves_nothing",
+    ),
+    "method_calls_have_no_keys": Bug(
+        ActorContext, "_keys_on", "self._why_closed", "True", f"{_RERUNS}[methods]"
+    ),
+    "handles_forget_their_step_in_threads": Bug(
+        ActorContext, "_lends", "not self._is_over", "False", f"{_RERUNS}[step-threads]"
+    ),
+    "undo_overtakes_a_cancelled_child": Bug(
+        UndoSteps,
+        "add",
+        "self.watched.add(_callee_for(function.__self__))",
+        "pass",
+        f"{_RERUNS}[undos]",
+    ),
+    "undo_overtakes_a_child_that_timed_out": Bug(
+        UndoSteps, "forget", "self.watched.drop(callees.copy())", "pass", f"{_RERUNS}[undos]"
+    ),
+    "rewind_skips_an_undone_call": Bug(
+        RewindPlan, "open_choice", 'if texts else ""', 'if False else ""', f"{_RERUNS}[rewinds]"
     ),
 }
 

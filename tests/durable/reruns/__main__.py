@@ -48,7 +48,7 @@ def main() -> int:
                         counts.update(programs=1, trials=check(stage, eval(case, vars(programs))))
             except* AssertionError as errors:
                 counts.update(failures=1)
-                print(f"{case} failed {errors.exceptions[0]}\n", flush=True)  # noqa: T201
+                print(f"{case}: {errors.exceptions[0]}\n", flush=True)  # noqa: T201
     print(", ".join(f"{count} {name}" for name, count in counts.items()))  # noqa: T201
     return 1 if counts["failures"] else 0
 

@@ -47,7 +47,7 @@ def check(stage: Stage, program: Statement) -> int:
         count += 1
         if differences := list(_differences(expected, outcome)):
             faults = ", then ".join(map(str, outcome.trial.faults)) or "no fault"
-            lines = [f"with {faults}:", *differences, outline(program), repr(program)]
+            lines = [f"wrong outcome with {faults}:", *differences, outline(program), repr(program)]
             raise AssertionError("\n".join(lines))
     return count
 

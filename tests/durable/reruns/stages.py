@@ -203,6 +203,9 @@ class LocalStage(Stage):
 @contextmanager
 def local_stage() -> Iterator[Stage]:
     with TemporaryDirectory() as folder, testing.island(replay=False) as island:
+        # Frequent polls and the search for mocks would take much of the test's time.
+        island._hosts.poll_interval_s = 1.0
+        island._hosts.plan.patches.apply = lambda: None
         yield LocalStage(island, folder)
 
 

@@ -10,7 +10,7 @@ from tests.durable.reruns.strategies import THEMES, Sample, search
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def stage() -> Iterator[Stage]:
     with local_stage() as made:
         yield made
@@ -18,7 +18,12 @@ def stage() -> Iterator[Stage]:
 
 @pytest.mark.parametrize("theme", THEMES)
 def test_on_a_test_island(stage: Stage, theme: str) -> None:
-    search(stage, Sample(theme, seed=0, size=4))
+    search(stage, Sample(theme, seed=0, size=2))
+
+
+@pytest.mark.parametrize("theme", THEMES)
+def test_a_larger_sample(stage: Stage, theme: str) -> None:
+    search(stage, Sample(theme, seed=1, size=15))
 
 
 def test_on_ray(cluster: str) -> None:
