@@ -1,4 +1,4 @@
-"""Warns when a re-executed method or step makes a change without an idempotency key.
+"""Warns when a re-executed method or step makes a change that has no automatic idempotency key.
 
 There is no way to tell whether the earlier execution reached the same call.
 """

@@ -1,6 +1,7 @@
 """`Actors.create`, which passes an actor its own constructor arguments."""
 
 import asyncio
+import os
 import pickle
 import sys
 from typing import Any
@@ -194,7 +195,7 @@ def test_a_constructor_whose_host_dies_takes_effect_once(island):
     class Slow:
         def __init__(self, starts: Any, inbox: Any) -> None:
             inbox.increment.send()
-            if starts.increment() == 1:
+            if starts.increment.options(idempotency_key=os.urandom(8).hex())() == 1:
                 sys.modules["tests.support.soon"].until(lambda: starts.value() > 1)
 
         def ping(self) -> str:

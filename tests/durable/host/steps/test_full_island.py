@@ -134,13 +134,11 @@ class Till:
         self.is_sold = True
 
 
-def test_a_method_that_is_rerun_after_a_full_island_warns_of_a_call_without_a_key(
-    island, blocked, caplog
-):
+def test_a_method_that_is_rerun_after_a_full_island_makes_its_call_once(island, blocked):
     island.counter("paid").increment()
     island.actors("tills", Till, hosts=1)
     finish(island, blocked("island.actors('tills')['a'].sell()"))
-    assert "sell may be running again" in caplog.text
+    assert island.counter("paid").value() == 2
 
 
 def test_the_error_of_a_called_run_is_not_a_rejection(start):

@@ -1,6 +1,5 @@
 """The warnings about calls without keys in methods and steps that run again."""
 
-import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -16,11 +15,9 @@ def change(how):
     paid = island.counter("paid")
     if how == "call":
         paid.increment(1)
-    elif how == "actor":
-        context().actors["other"].touch()
-    elif how == "submit":
-        asyncio.run(paid.increment.submit(1)).result()
-    elif how == "thread":
+    elif how in ("thread", "stray"):
+        if how == "stray":  # like a handle from an argument or an attribute
+            paid = context()._group.island.counter("paid")
         with ThreadPoolExecutor() as pool:
             pool.submit(paid.increment, 1).result()
     elif how == "key":
@@ -69,36 +66,36 @@ def warnings(caplog):
 
 
 @pytest.mark.filterwarnings("ignore::paxos_ray.testing.UnheardError")
-@pytest.mark.parametrize("how", ["call", "actor", "submit", "thread", "key", "send", "harmless"])
+@pytest.mark.parametrize("how", ["call", "thread", "stray", "key", "send", "harmless"])
 def test_a_message_that_is_tried_again_warns_once_of_a_call_without_a_key(
     island, shop, caplog, how
 ):
     shop.fail_once.send(how)
     shop.fail_once.send(how)
     island.advance(10_000)
-    assert len(warnings(caplog)) == (how in ("call", "actor", "submit", "thread"))
+    assert len(warnings(caplog)) == (how == "stray")
     assert all("fail_once" in text for text in warnings(caplog))
 
 
 @pytest.mark.parametrize("is_message", [False, True])
 def test_a_method_that_runs_again_after_a_crash_warns(island, shop, caplog, is_message):
-    (shop.hold.send if is_message else shop.hold.remote)("call")
+    (shop.hold.send if is_message else shop.hold.remote)("stray")
     outside.wait("method")
     assert not warnings(caplog)
     island.kill_hosts()
     outside.release("method")
     shop.touch()
     (warning,) = warnings(caplog)
-    assert "hold may be running again, and calls paid.increment without idempotency_key" in warning
+    assert "hold is running again, a thread without a context calls paid.increment" in warning
     caplog.clear()
-    shop.hold.send("actor")
-    shop.hold("actor")
+    shop.hold.send("stray")
+    shop.hold("stray")
     assert not warnings(caplog)
 
 
 @pytest.mark.parametrize("detached", [False, True])
 def test_a_step_that_runs_again_warns_of_a_thread_without_its_context(shop, caplog, detached):
-    shop.work.start("thread", detached=detached).result(SOON_S)
+    shop.work.start("stray", detached=detached).result(SOON_S)
     (warning,) = warnings(caplog)
     assert (
         "while the step change_and_fail_once is running again, a thread without a context"
@@ -106,7 +103,9 @@ def test_a_step_that_runs_again_warns_of_a_thread_without_its_context(shop, capl
     )
 
 
-@pytest.mark.parametrize(("how", "keys"), [("call", True), ("call", False), ("thread", False)])
+@pytest.mark.parametrize(
+    ("how", "keys"), [("call", True), ("call", False), ("thread", True), ("stray", False)]
+)
 def test_a_step_with_keys_or_that_declines_them_gets_no_warning(shop, caplog, how, keys):
     shop.work.start(how, idempotency_keys=keys).result(SOON_S)
     assert not warnings(caplog)
