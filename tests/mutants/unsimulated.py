@@ -10,7 +10,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
+from paxos_ray.durable.calling.call_keys import NumberedCall
 from paxos_ray.durable.context import ActorContext
+from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
 from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps
 from paxos_ray.durable.workflows.client.going_back import RewindPlan
 from paxos_ray.handles.grants import GrantCall
@@ -32,6 +34,7 @@ class Bug(NamedTuple):
 
 _GRANTS = "handles/test_grants.py::test_a_holder_is_still_told_after_"
 _EXITS = "transport/test_process_exits.py::"
+_FIRST_RERUNS = "durable/reruns/test_reruns.py::test_on_a_test_island"
 _RERUNS = "durable/reruns/test_reruns.py::test_a_larger_sample"
 
 BUGS = {
@@ -104,6 +107,23 @@ BUGS = {
     ),
     "handles_forget_their_step_in_threads": Bug(
         ActorContext, "_lends", "not self._is_over", "False", f"{_RERUNS}[step-threads]"
+    ),
+    "refused_call_keeps_its_number": Bug(
+        NumberedCall,
+        "on_sent",
+        "self.response = response",
+        "pass",
+        f"{_FIRST_RERUNS}[step-refusals]",
+    ),
+    "step_skips_a_charge_that_it_refunded": Bug(
+        StepCalls, "_check_calls", "self._undone is not None", "False", f"{_RERUNS}[step-handlers]"
+    ),
+    "step_skips_its_clear": Bug(
+        StepCalls,
+        "_prepare_rerun",
+        "RepeatedClears(self._held, self.call_id, self._ids)",
+        "None",
+        f"{_RERUNS}[step-refills]",
     ),
     "undo_overtakes_a_cancelled_child": Bug(
         UndoSteps,

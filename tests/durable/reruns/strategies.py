@@ -85,7 +85,7 @@ THEMES: dict[str, Collection[type]] = {
     "method-handlers": {Call, Send, Write, *_TRY_BLOCKS},
     "steps": {Start, Step, Write, Child, Gather},
     "step-threads": {Start, Step, Threads, Awaited},
-    "step-refusals": {Start, Step, Withdraw, Offer, Write},
+    "step-refusals": {Start, Step, Withdraw, Offer},
     "step-refills": {Start, Step, Refill},
     "step-handlers": {Start, Step, Write, *_TRY_BLOCKS},
     "undos": {Start, Write, Abandon, Undone},

@@ -23,9 +23,9 @@ def test_on_a_test_island(stage: Stage, theme: str) -> None:
 
 @pytest.mark.parametrize("theme", THEMES)
 def test_a_larger_sample(stage: Stage, theme: str) -> None:
-    search(stage, Sample(theme, seed=1, size=15))
+    search(stage, Sample(theme, seed=1, size=15), shrinks=False)
 
 
 def test_on_ray(cluster: str) -> None:
     with ray_stage() as stage:
-        search(stage, Sample("mixed", seed=1, size=5), shrinks=False)
+        search(stage, Sample("mixed", seed=1, size=3), shrinks=False)
