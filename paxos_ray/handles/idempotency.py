@@ -81,6 +81,8 @@ class IdempotencyKey(NamedTuple):
     """
     tries: int = 0
     """How many calls with this automatic key were refused. The callee's `call_id` includes it."""
+    refusal: Response[Any] | None = None
+    """The response that an earlier attempt received, to use instead of sending the call."""
 
     @staticmethod
     def tries_in(digest: bytes) -> str:

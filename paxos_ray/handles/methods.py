@@ -331,7 +331,7 @@ class Method[T](Identified):
             return self._send(operation, patience_s)
         response = None
         try:
-            response = self._send(operation, patience_s)
+            response = key.refusal or self._send(operation, patience_s)
         finally:
             key.on_sent(response)
         return response
@@ -412,7 +412,7 @@ class Method[T](Identified):
         if context is None:
             posted = None
             try:
-                posted = self._post(operation, size)
+                posted = (None if key is None else key.refusal) or self._post(operation, size)
             finally:
                 if key is not None and key.on_sent is not None:
                     key.on_sent(posted)
@@ -490,7 +490,7 @@ class Method[T](Identified):
             return await self._send_async(operation)
         response = None
         try:
-            response = await self._send_async(operation)
+            response = key.refusal or await self._send_async(operation)
         finally:
             key.on_sent(response)
         return response

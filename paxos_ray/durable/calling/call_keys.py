@@ -28,7 +28,7 @@ MAX_KEYS: Final = 10_000
 _SHARED: Final = "shared".ljust(turn_keys.CALL_DIGITS)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class NumberedCall:
     """A call's `number` among equal calls, and how many `tries` with that number were refused."""
 
@@ -41,6 +41,11 @@ class NumberedCall:
         """Serve as the call's `IdempotencyKey.on_sent`."""
         self.response = response
         self.is_unsent = response is None
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the call has ended, even if it was never sent."""
+        return self.is_unsent or (self.response is not None and self.response.done())
 
     @property
     def is_refused(self) -> bool:
@@ -67,7 +72,7 @@ class CallNumbers:
         """Return the number for a call. Pass its `on_sent` along with the call's key."""
         calls = self._open.setdefault(subject, [])
         # Calls to one target are answered in order, so the first unanswered one ends the search.
-        while calls and not calls[0].is_refused and _is_answered(calls[0]):
+        while calls and not calls[0].is_refused and calls[0].is_answered:
             del calls[0]
         if calls and calls[0].is_refused:
             refused = calls.pop(0)
@@ -81,10 +86,6 @@ class CallNumbers:
     def forget(self) -> None:
         """Never reuse the numbers of the calls made so far, as is necessary after a checkpoint."""
         self._open.clear()
-
-
-def _is_answered(call: NumberedCall) -> bool:
-    return call.response is not None and call.response.done()
 
 
 @dataclass(slots=True, eq=False)
@@ -209,7 +210,7 @@ class MethodKeys:
     def renewed(self, slot: int, error: BaseException) -> list[SpentRow]:
         """Return the rows for an attempt that `error` has ended. More attempts may follow."""
         calls = list(self._sent())
-        causes = {id(each) for each in _chain_of(error)}
+        causes = ids_in_chain(error)
         # An error no longer counts once the call that raised it was repeated, as after a top-up.
         succeeded: set[str] = set()
         rows = []
@@ -236,15 +237,17 @@ class MethodKeys:
             self._shared.clear()
 
 
-def _chain_of(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception, those that were being handled when it was raised, and their members."""
-    seen: set[int] = set()
+def ids_in_chain(error: BaseException) -> set[int]:
+    """Return the object IDs of an error, its causes and any exception group members."""
+    ids: set[int] = set()
     pending: list[BaseException | None] = [error]
     while pending:
-        if (each := pending.pop()) is not None and id(each) not in seen:
-            seen.add(id(each))
-            yield each
-            pending += each.__context__, each.__cause__, *getattr(each, "exceptions", ())
+        each = pending.pop()
+        if each is not None and id(each) not in ids:
+            ids.add(id(each))
+            members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+            pending += each.__cause__, each.__context__, *members
+    return ids
 
 
 def _digest_of(value: object) -> str:

@@ -44,6 +44,7 @@ from paxos_ray.durable.workflow_contexts.key_limit import (
     limit_in_old_journal,
     may_be_doubled_error,
 )
+from paxos_ray.durable.workflow_contexts.refused_calls import RefusedCalls
 from paxos_ray.durable.workflow_contexts.repeated_clears import RepeatedClears
 from paxos_ray.durable.workflow_contexts.step_numbers import StepNumbers
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords
@@ -102,7 +103,7 @@ class StepCalls(ContextOfRun, CallingStep):
 
     __slots__ = (
         *("_attempt", "_changed_calls", "_earlier_calls", "_numbering", "_limit", "_held"),
-        *("_clears", "_queries", "_starts", "_thread", "_undone"),
+        *("_clears", "_queries", "_refused", "_starts", "_thread", "_undone"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
@@ -117,6 +118,7 @@ class StepCalls(ContextOfRun, CallingStep):
         self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
         self._thread: int | None = threading.get_ident()  # None once a coroutine has taken over
         self._undone: UndoneCalls | None = None  # created for the first call
+        self._refused: RefusedCalls | None = None  # likewise
         self._clears: RepeatedClears | None = None  # see `_prepare_rerun`
         self._is_holder = attempt.step.holds
 
@@ -215,7 +217,10 @@ class StepCalls(ContextOfRun, CallingStep):
             key = self._key_named(KeyName(id.id), id.numbered)
         limit.note(write, has_key=key is not None)
         self._note_write(write, id)
-        return key
+        if key is None or self._refused is None or not isinstance(call[0], Method):
+            return key
+        refusal = self._refused.replay(id)
+        return key if refusal is None else key._replace(refusal=refusal)
 
     def _key_in_rerun(
         self, call: Call, write: Write, is_own: bool, is_within_limit: bool
@@ -286,8 +291,11 @@ class StepCalls(ContextOfRun, CallingStep):
                 self._undone = UndoneCalls(
                     self._records, self._attempt.number, self._clears is not None
                 )
-            undone = self._undone
-        noting = undone.add(write, id, handled_error(self._thread))
+            if self._refused is None:
+                self._refused = RefusedCalls(self._records, self._clears is not None)
+            undone, refused = self._undone, self._refused
+        noting = refused.note_earlier(id)
+        noting = undone.add(write, id, handled_error(self._thread)) or noting
         if noting is not None and _may_block():  # a call to an actor could overtake the note
             with suppress(PaxosError):
                 noting.result(_NOTE_TIMEOUT_S)
@@ -296,6 +304,8 @@ class StepCalls(ContextOfRun, CallingStep):
         """Record the error that has ended the attempt."""
         if self._undone is not None:
             self._undone.note_end(error)
+        if self._refused is not None:
+            self._refused.note_failure()
 
     @property
     def _must_check_calls(self) -> bool:
@@ -415,7 +425,7 @@ class StepCalls(ContextOfRun, CallingStep):
         attempt = self._attempt
         with self._lock:
             self._numbers.close()
-            self._undone = self._clears = None
+            self._undone = self._refused = self._clears = None
         if self._changed_calls is None or attempt.step.target.is_repeatable:
             return
         if attempt.number > 1:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import in_thread
 from paxos_ray.client.response import Response
+from paxos_ray.durable.calling.call_keys import ids_in_chain
 from paxos_ray.durable.calling.large_values import RunName
 from paxos_ray.durable.calling.port import ask_island
 from paxos_ray.durable.workflows.journal import Entry
@@ -147,19 +148,6 @@ class FailedChildren:
 
     def _planning(self, run: RunName, is_wanted: bool) -> Change[None]:
         return change_of(run.group, Store.plan_retry, self.parent, run.key, run.id, is_wanted)
-
-
-def ids_in_chain(error: BaseException) -> set[int]:
-    """Return the object IDs of an error, its causes and any exception group members."""
-    ids: set[int] = set()
-    pending: list[BaseException | None] = [error]
-    while pending:
-        each = pending.pop()
-        if each is not None and id(each) not in ids:
-            ids.add(id(each))
-            members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
-            pending += each.__cause__, each.__context__, *members
-    return ids
 
 
 async def _would_run_a_step(client: Client, run: RunName) -> bool:

@@ -37,6 +37,44 @@ def test_a_killed_step_withdraws_once(steps):
     assert steps.account.balance() == 400
 
 
+def withdraw_and_deposit(pause_in_handler):
+    if pause_in_handler:
+        withdraw(lambda: None, between=hold_once)
+    else:
+        withdraw(hold_once)
+    account().deposit(500)
+
+
+@pytest.mark.parametrize("pause_in_handler", [False, True])
+def test_a_call_that_equals_the_fix_is_not_taken_for_it(steps, pause_in_handler):
+    steps.killed(withdraw_and_deposit, pause_in_handler).result(SOON_S)
+    assert steps.account.balance() == 900
+
+
+def wait_for_funds():
+    from tests.durable import outside
+
+    busy = context().island.counter("busy")
+    busy.increment()
+    try:
+        account().withdraw(100)
+    except Declined:
+        context().island.counter("refusals").increment()
+        outside.hold("refused")
+        raise
+    finally:
+        busy.increment(-1)
+
+
+def test_a_refusal_that_ended_an_attempt_is_not_replayed(host_steps):
+    run = host_steps.start(wait_for_funds)
+    outside.wait("refused")
+    host_steps.account.deposit(100)
+    outside.release("refused")
+    run.result(SOON_S)
+    assert (host_steps.account.balance(), host_steps.island.counter("busy").value()) == (0, 0)
+
+
 def test_a_run_from_an_earlier_release_keeps_its_numbering(host_steps, monkeypatch):
     monkeypatch.setattr(journal, "VERSION", 4)
     host_steps.run(withdraw, fail_once)
