@@ -28,12 +28,12 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 592, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 442, "client.client coordinator durable.host handles"),
+    "launching program": Process("island.launch", 594, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 444, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 221, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        638,
+        650,
         "citizen coordinator durable.host.host island storage",
     ),
 }
