@@ -5,6 +5,7 @@ would then skip the fix, and mistake the next equal call for it. So an attempt n
 before it makes another call, and a rerun receives the same error.
 
 A failed attempt withdraws the refusals that it has not overcome, so that a retry tries those calls.
+The exception is one that it has handled by changing the same target, since that may be the fix.
 """
 
 import threading
@@ -15,9 +16,9 @@ from typing import Any, Final
 
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import deliver
-from paxos_ray.durable.calling.call_keys import NumberedCall
+from paxos_ray.durable.calling.call_keys import NumberedCall, ids_in_chain
 from paxos_ray.durable.data.protocol import decode_reply, encode_failure
-from paxos_ray.durable.workflow_contexts.call_targets import CallId
+from paxos_ray.durable.workflow_contexts.call_targets import CallId, CallTarget
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords, note_of
 from paxos_ray.machines.classes.results import raised
 from paxos_ray.wire.errors import PaxosError
@@ -39,9 +40,11 @@ class RefusedCalls:
         self._errors: dict[tuple[str, int], str] = {(id, tries): text for id, tries, text in notes}
         self._watched: deque[CallId] = deque(maxlen=_WATCHED_CALLS)
         self._latest: dict[str, NumberedCall] = {}  # the last try of each call with a note
+        self._last_calls: dict[CallTarget, str] = {}  # the ID of each target's latest call
+        self._followed: set[str] = set()  # the noted calls whose target has had another call
         self._size = 0
 
-    def note_earlier(self, id: CallId) -> Response[None] | None:
+    def note_earlier(self, id: CallId, target: CallTarget) -> Response[None] | None:
         """Note the refusals that precede a call. Returns the response, if there are any."""
         with self._lock:
             added = []
@@ -49,6 +52,10 @@ class RefusedCalls:
                 self._watched.remove(earlier)
                 if earlier.id != id.id and (note := self._note_for(earlier)):
                     added.append(note)
+            previous = self._last_calls.get(target, id.id)
+            self._last_calls[target] = id.id
+            if previous != id.id and previous in self._latest:
+                self._followed.add(previous)
             if id.id in self._latest:
                 self._latest[id.id] = id.numbered
         with suppress(PaxosError):  # a note must not keep the step from making its call
@@ -77,10 +84,17 @@ class RefusedCalls:
         deliver(response, decode_reply(b85decode(text)))
         return response
 
-    def note_failure(self) -> None:
-        """Withdraw the refusals of the calls that are still refused."""
+    def note_failure(self, error: BaseException) -> None:
+        """Withdraw the refusals that the next attempt should not meet again."""
+        causes = ids_in_chain(error)
         with self._lock:
-            refused = {id for id, call in self._latest.items() if call.is_refused}
+            refused = {
+                name
+                for name, call in self._latest.items()
+                if call.response is not None
+                and call.is_refused
+                and (name not in self._followed or id(call.response.error) in causes)
+            }
             errors = self._errors.items()
             notes = [note_of(_KIND, (*name, text)) for name, text in errors if name[0] in refused]
         if notes:

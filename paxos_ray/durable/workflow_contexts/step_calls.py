@@ -294,7 +294,7 @@ class StepCalls(ContextOfRun, CallingStep):
             if self._refused is None:
                 self._refused = RefusedCalls(self._records, self._clears is not None)
             undone, refused = self._undone, self._refused
-        noting = refused.note_earlier(id)
+        noting = refused.note_earlier(id, write.target)
         noting = undone.add(write, id, handled_error(self._thread)) or noting
         if noting is not None and _may_block():  # a call to an actor could overtake the note
             with suppress(PaxosError):
@@ -305,7 +305,7 @@ class StepCalls(ContextOfRun, CallingStep):
         if self._undone is not None:
             self._undone.note_end(error)
         if self._refused is not None:
-            self._refused.note_failure()
+            self._refused.note_failure(error)
 
     @property
     def _must_check_calls(self) -> bool:

@@ -51,6 +51,23 @@ def test_a_call_that_equals_the_fix_is_not_taken_for_it(steps, pause_in_handler)
     assert steps.account.balance() == 900
 
 
+def fail_between_the_fix_and_the_call():
+    try:
+        account().withdraw(100)
+    except Declined:
+        account().deposit(100)
+    else:
+        return
+    fail_once()
+    account().withdraw(100)
+    account().deposit(100)
+
+
+def test_a_refusal_is_replayed_after_a_failure_that_followed_its_fix(host_steps):
+    host_steps.run(fail_between_the_fix_and_the_call)
+    assert host_steps.account.balance() == 100
+
+
 def wait_for_funds():
     from tests.durable import outside
 
