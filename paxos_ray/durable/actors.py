@@ -39,6 +39,7 @@ from paxos_ray.durable.workflows.client import search
 from paxos_ray.durable.workflows.moves import RunMove, move
 from paxos_ray.durable.workflows.reports import RunStatus
 from paxos_ray.durable.workflows.run import Run
+from paxos_ray.handles.idempotency import method_keys
 from paxos_ray.handles.messages import TIMEOUT_S, Messages
 from paxos_ray.machines.actors.calls import Store, change_of, query_of
 from paxos_ray.machines.actors.schema.answers import Summary, hosts_in, start_error_in
@@ -887,6 +888,8 @@ class Actors[T](Messages):
     def _ask_host(self, key: ActorKey, method: str, timeout_s: Duration | None, *args: str) -> bool:
         limit_s = limit_of(timeout_s)
         call = ActorMethod(self._client, self.name, encode_key(key), method)
+        if method in (DELETE, FORCE_DELETE) and (keys := method_keys(self._client)) is not None:
+            keys.note_deletion(call._target)  # noqa: SLF001 - same package
         return bool(call.remote(*args).result(limit_s))
 
     def _describe(self, target: str, content: Any) -> tuple[Any, Any, dict[str, Any]]:

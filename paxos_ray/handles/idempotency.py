@@ -252,7 +252,7 @@ class MethodWithKey[**P, R](partial[R]):
             # none, because its result would stay in the queue and use up its space.
             elif self.func.__qualname__.startswith("Queue.put") and (keys := method_keys(client)):
                 target = handle.offer._target  # noqa: SLF001 - same package
-                key = keys.key_for(target, "put", (args, kwargs), False, WAITS)
+                key = keys.key_for(target, "put", (args, kwargs), WAITS)
             if key is None:
                 return super().__call__(*args, **kwargs)
             return _call_with(self, key, *args, **kwargs)

@@ -8,6 +8,7 @@ with a method's commit.
 """
 
 import asyncio
+import sys
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -40,6 +41,7 @@ from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Message, Send, send_from_replicated, sending_context
 from paxos_ray.handles.step_grants import is_followed, note_call
 from paxos_ray.machines import Operation
+from paxos_ray.machines.actors.schema.turn_keys import IS_OVERWRITE
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import REGISTRY, unqualified
@@ -305,8 +307,10 @@ class Method[T](Identified):
                 return None
         except PaxosError:  # if reading the class fails, so does the call
             return None
-        is_overwrite = not is_unsafe_to_repeat(method)
-        key: IdempotencyKey | None = keys.key_for(self._target, method, call, is_overwrite)
+        role = declaration_of(method).role
+        entry = arguments[0] if role.is_per_key and arguments and type(arguments[0]) is str else ""
+        flags = IS_OVERWRITE if role.is_repeatable else 0
+        key: IdempotencyKey | None = keys.key_for(self._target, method, call, flags, entry)
         return key
 
     def _keyed_call(
@@ -317,6 +321,9 @@ class Method[T](Identified):
         key = self._key_for(operation, args, kwargs)
         if key is None and current_context.get() is not None:
             key = self._method_key(operation, (args, kwargs))
+        elif key is self._key and key and (handled := sys.exception()):
+            if (keys := method_keys(self._client)) is not None:
+                keys.note_cleanup(self._target, handled)
         if key is not None:
             operation = self._with_key(key, operation, args, kwargs)
         elif repeats or task_origin.get():

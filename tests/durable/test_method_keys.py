@@ -408,7 +408,7 @@ def test_a_host_that_was_replaced_makes_no_more_calls(island, workers, account):
     keys = call_keys.MethodKeys("0" * 32, origin, HOUR_MS, may_repeat=False)
     for method in account.deposit, island.counter("n").increment:
         with pytest.raises(paxos_ray.TurnCancelled, match="host was replaced"):
-            method.keyed(keys.key_for("target", "method", 1, is_overwrite=False))(1)
+            method.keyed(keys.key_for("target", "method", 1))(1)
     assert (account.peek(), island.counter("n").value()) == (0, 0)
 
 

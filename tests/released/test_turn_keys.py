@@ -23,7 +23,7 @@ CALLS = [
 
 def written():
     keys = MethodKeys("c" * 32, ORIGIN, turn_keys.TTL_MS, may_repeat=False)
-    made = [keys.key_for("sann accounts", "deposit", call, is_overwrite=False) for call in CALLS]
+    made = [keys.key_for("sann accounts", "deposit", call) for call in CALLS]
     return {"keys": [each.key for each in made], "stamp": STAMP.pack().hex()}
 
 

@@ -6,10 +6,13 @@ keys from them. `machines.replica.turn_keys` explains what the island does with 
 """
 
 import json
+import marshal
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b, sha256
 from typing import Any, Final
@@ -25,6 +28,7 @@ from paxos_ray.machines.operations import MAX_KEY_LENGTH, Operation, with_key
 MAX_KEYS: Final = 10_000
 """How many calls of one attempt get their own keys. Overwrites are counted separately."""
 
+_CLEANUP_WAIT_S: Final = 10.0
 _SHARED: Final = "shared".ljust(turn_keys.CALL_DIGITS)
 
 
@@ -93,12 +97,18 @@ class _MethodCall(AutomaticKeys):
     """One call of a method's attempt. `name` and `key` are set once it has its final key."""
 
     stamp: bytes
+    target: str
     subject: str
     handled: BaseException | None
     """The exception that the method was handling when it made the call."""
     name: str = ""
     key: str = ""
     response: Response[Any] | None = None
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the call has its response."""
+        return self.response is not None and self.response.done()
 
     def scoped(self, key: str, prefix: str) -> str:
         """Keep a long prefix as a hash, since the store finds a target's keys by their prefix."""
@@ -127,9 +137,9 @@ class MethodKeys:
         self._origin = origin.pack()
         self._ttl_ms = ttl_ms
         self.may_repeat = may_repeat
-        self.undone: Sequence[tuple[str, str]] = ()
-        """The earlier attempts' cleanups that have made this attempt fail."""
-        self._attempt = os.urandom(8)
+        self.undone: Sequence[tuple[str, str, bool]] = ()
+        """The result of `unrepeated_cleanups`, if it has made this attempt fail."""
+        self._attempt = (time.time_ns() // 1_000).to_bytes(7) + os.urandom(1)
         self._lock = threading.RLock()  # a finalizer may make a call at any moment
         self._calls: list[_MethodCall] = []  # those with their own keys
         self._shared: dict[str, _MethodCall] = {}  # the latest of the others, by target
@@ -137,42 +147,54 @@ class MethodKeys:
         self._unsent: dict[str, list[int]] = {}  # the free numbers, by subject
         self._order = 0
         self._overwrites = 0
-        self._overwritten: set[str] = set()  # the targets of overwrites
-        self._without_keys: set[str] = set()  # those of overwrites that had no key
+        self._overwritten: dict[str, set[str]] = {}  # the entries, by target
+        self._without_keys: set[str] = set()  # the targets of overwrites that had no key
+        self._deleted: set[str] = set()
+        self._other_cleanups: list[tuple[str, BaseException]] = []
 
     def key_for(
-        self, target: str, method: str, arguments: object, is_overwrite: bool, flags: int = 0
+        self, target: str, method: str, arguments: object, flags: int = 0, entry: str = ""
     ) -> IdempotencyKey | None:
-        """Return a call's key, or None for an overwrite that cannot have one. Never raises."""
+        """Return a call's key, or None for an overwrite that cannot have one. Never raises.
+
+        `entry` is the only map key that the call changes, if there is one.
+        """
         subject = _subject_of(target, method, arguments)
         handled = sys.exception()
+        is_overwrite = bool(flags & turn_keys.IS_OVERWRITE)
         flags |= turn_keys.MAY_REPEAT if self.may_repeat else 0
         flags |= 0 if handled is None else turn_keys.IS_CLEANUP
         with self._lock:
             self._order += 1
             if is_overwrite:
-                flags |= turn_keys.IS_OVERWRITE
-                self._overwritten.add(target)
-            elif target in self._overwritten:
-                flags |= turn_keys.FOLLOWS_OVERWRITE
+                self._overwritten.setdefault(target, set()).add(entry)
+            elif entries := self._overwritten.get(target):
+                if not entry or entry in entries or "" in entries:
+                    flags |= turn_keys.FOLLOWS_OVERWRITE
             count = self._overwrites if is_overwrite else len(self._calls) - self._overwrites
             # A rerun repeats an overwrite without a key, which undoes later calls that it skips.
-            if subject and count < MAX_KEYS and target not in self._without_keys:
+            has_own_key = subject and count < MAX_KEYS and target not in self._without_keys
+            if is_overwrite and not has_own_key:
+                self._without_keys.add(target)
+                return None
+            salt, number, id = turn_keys.NO_SALT, 0, _SHARED
+            if has_own_key:
                 self._overwrites += is_overwrite
                 free = self._unsent.get(subject)
                 number = free.pop() if free else self._counts.get(subject, 0) + 1
                 self._counts[subject] = max(number, self._counts.get(subject, 0))
-                call = self._new_call(turn_keys.NO_SALT, flags, subject, handled)
-                self._calls.append(call)
-                id = blake2b(f"{subject} {number}".encode(), digest_size=8).hexdigest()
-            elif is_overwrite:
-                self._without_keys.add(target)
-                return None
+                # A rerun deletes an actor again, so it must also repeat the calls that follow.
+                attempt = self._attempt.hex() if target in self._deleted else ""
+                id = _id_of(f"={entry}" if is_overwrite else method, f"{subject} {number}{attempt}")
             else:
                 flags |= turn_keys.IS_OVER_LIMIT if subject else turn_keys.IS_INCOMPARABLE
-                # Each of these calls needs its own `call_id`.
-                call = self._shared[target] = self._new_call(os.urandom(16), flags, "", handled)
-                id, number = _SHARED, 0
+                salt = os.urandom(len(salt))  # each of these calls needs its own `call_id`
+            stamp = Stamp(salt, flags, self._order, self._attempt, self._origin)
+            call = _MethodCall(stamp.pack(), target, subject, handled)
+            if has_own_key:
+                self._calls.append(call)
+            else:
+                self._shared[target] = call
 
         def on_sent(response: Response[Any] | None) -> None:
             call.response = response
@@ -181,11 +203,13 @@ class MethodKeys:
 
         return IdempotencyKey(self._prefix + id, self._ttl_ms, call, on_sent)
 
-    def _new_call(
-        self, salt: bytes, flags: int, subject: str, handled: BaseException | None
-    ) -> _MethodCall:
-        stamp = Stamp(salt, flags, self._order, self._attempt, self._origin)
-        return _MethodCall(stamp.pack(), subject, handled)
+    def note_cleanup(self, target: str, handled: BaseException) -> None:
+        """Record a call with the user's own key that is made while handling an error."""
+        self._other_cleanups.append((target, handled))
+
+    def note_deletion(self, target: str) -> None:
+        """Record that the method is about to delete or erase an actor."""
+        self._deleted.add(target)
 
     def made(self) -> list[tuple[str, str]]:
         """Return the object and the key of each call."""
@@ -198,17 +222,18 @@ class MethodKeys:
 
     def spent(self, slot: int, keeps: bool, result: str) -> list[SpentRow]:
         """Return the rows for a turn that will not run again. See `KEEP` and `SpentRow.result`."""
-        rows = []
-        for call in self._sent():
-            is_answered = call.response is not None and call.response.done()
-            action = turn_keys.DROP if is_answered else turn_keys.DROP_LATE
-            rows.append(
-                SpentRow(slot, turn_keys.KEEP if keeps else action, call.name, call.key, result)
-            )
-        return rows
+        answered = turn_keys.KEEP if keeps else turn_keys.DROP
+        late = turn_keys.KEEP_LATE if self.may_repeat else turn_keys.DROP_LATE
+        return [
+            SpentRow(slot, answered if call.is_answered else late, call.name, call.key, result)
+            for call in self._sent()
+        ]
 
     def renewed(self, slot: int, error: BaseException) -> list[SpentRow]:
-        """Return the rows for an attempt that `error` has ended. More attempts may follow."""
+        """Return the rows for an attempt that `error` has ended. More attempts may follow.
+
+        Blocks until the calls that it made while handling that error are answered.
+        """
         calls = list(self._sent())
         causes = ids_in_chain(error)
         # An error no longer counts once the call that raised it was repeated, as after a top-up.
@@ -224,9 +249,15 @@ class MethodKeys:
                 causes.discard(id(response.error))
             elif not response.is_refused and response.has_run:
                 rows.append(SpentRow(slot, turn_keys.RESTART, call.name, call.key, ""))
-        cleanups = [(call.name, call.key) for call in calls if id(call.handled) in causes]
-        cleanups += self.undone
-        return rows + [SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key in cleanups]
+        cleanups = [call for call in calls if id(call.handled) in causes]
+        _await_answers(cleanups)  # the store needs their keys
+        rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups)
+        rows += (SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key, _ in self.undone)
+        changed = self._deleted | {
+            name for name, each in self._other_cleanups if id(each) in causes
+        }
+        resets = {call.target: call for call in calls if call.target in changed}.values()
+        return rows + [SpentRow(slot, turn_keys.RESET, each.name, each.key, "") for each in resets]
 
     def close(self) -> None:
         """Forget the calls. Their exceptions refer to this object, through the method's frames."""
@@ -235,6 +266,21 @@ class MethodKeys:
                 call.handled = call.response = None
             self._calls.clear()
             self._shared.clear()
+            self._other_cleanups.clear()
+
+
+def _await_answers(calls: list[_MethodCall]) -> None:
+    deadline = time.monotonic() + _CLEANUP_WAIT_S
+    for call in calls:
+        if call.response is not None and not call.is_answered:
+            answered = threading.Event()
+            call.response.when_done(answered.set)
+            answered.wait(deadline - time.monotonic())
+
+
+def _id_of(kind: str, call: str) -> str:
+    start = blake2b(kind.encode("utf-8", "surrogatepass"), digest_size=turn_keys.KIND_DIGITS // 2)
+    return (start.hexdigest() + blake2b(call.encode()).hexdigest())[: turn_keys.CALL_DIGITS]
 
 
 def ids_in_chain(error: BaseException) -> set[int]:
@@ -255,20 +301,23 @@ def _digest_of(value: object) -> str:
     return (own if forms is None else forms.portable).hex()
 
 
-_encode: Callable[[object], str] = json.JSONEncoder(sort_keys=True, default=_digest_of).encode
+_to_json: Callable[[object], str] = json.JSONEncoder(sort_keys=True, default=_digest_of).encode
+
+
+def _encode_plain(value: object) -> str:
+    """Encode built-in types, many times faster than `_digest_of`.
+
+    This confuses lists with tuples, but such calls are then merely numbered in one sequence.
+    """
+    marshal.dumps(value)  # raises for any other type, even a subclass
+    return _to_json(value)
 
 
 def _subject_of(target: str, method: str, arguments: object) -> str:
-    """Return a digest that is the same for equal calls, or "" if the arguments cannot be compared.
-
-    JSON is many times faster than a structural digest. It confuses a few types, such as lists and
-    tuples, but such calls are then merely numbered in one sequence.
-    """
-    for encode in (_encode, _digest_of):
-        try:
+    """Return a digest that is the same for equal calls, or "" if they cannot be compared."""
+    for encode in (_encode_plain, _digest_of):
+        with suppress(Exception):  # reducing a user's value can raise anything
             return blake2b(encode((target, method, arguments)).encode(), digest_size=16).hexdigest()
-        except Exception:  # noqa: BLE001 - reducing a user's value can raise anything
-            pass
     return ""
 
 

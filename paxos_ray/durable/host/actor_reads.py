@@ -152,7 +152,8 @@ class ActorReads:
         if answer.error is not None:
             self._end_lookup(turn, failure(from_reply(answer.error)))
             return
-        self._turn_keys.trust(keyed, asked_at)
+        if answer.is_from_member:
+            self._turn_keys.trust(keyed, asked_at)
         if answer.salt != NO_SALT and keyed.digest.startswith(NO_SALT):
             turn.keyed = keyed._replace(digest=answer.salt + keyed.digest.removeprefix(NO_SALT))
         self._end_lookup(turn, Outcome(answer.reply) if answer.reply else None)

@@ -63,12 +63,13 @@ def finish(turn: Turn, context: ActorContext, error: BaseException | None) -> No
 
 
 def check_cleanups(client: Client, group: str, turn: Turn, keys: MethodKeys) -> None:
-    """Raise `IdempotencyConflict` if a rerun has skipped a call that a lost attempt undid."""
+    """Raise `IdempotencyConflict` if a rerun has skipped a call that may have been undone."""
     query = query_of(group, Store.unrepeated_cleanups, keys.made())
     if undone := with_patience(lambda: call_store(client, query, TIMEOUT_S)):
         keys.undone = undone
         raise IdempotencyConflict(
-            f"{turn.method} was not completed: an interrupted attempt changed {undone[0][0]!r} "
-            "while it handled an error, which may have undone a call that this attempt skipped. "
-            "Check that object, and then call again or revive the message, which repeats the calls"
+            f"{turn.method} was not completed: it skipped a call to {undone[0][0]!r} that an "
+            "earlier attempt had made, and may have undone with a later call. The next attempt "
+            "repeats all of its calls to that target: check it, and then call again or revive the "
+            "message"
         )

@@ -494,7 +494,8 @@ def _retry_for(error: BaseException, context: ActorContext) -> bool | None:
     if is_final or is_from_foreign_loop(error):
         return False
     if (keys := context._keys) and keys.undone:  # noqa: SLF001 - internal API
-        return False
+        # A cleanup that a crash has interrupted may be incomplete, so a person has to check.
+        return not any(is_cleanup for _, _, is_cleanup in keys.undone)
     if isinstance(error, IslandFull):
         return True
     if isinstance(error, TooManyMessages) and context._awaits_capacity:  # noqa: SLF001 - internal API

@@ -5,14 +5,15 @@ Turn keys are stored with the other idempotency keys, but follow other rules:
 1. A key never refuses a first attempt's call. It needs no space, and is compared with nothing.
 2. Every outcome is stored, including an error. A call that changed nothing is applied again, unless
    the same attempt changed its target later: the rerun must then take the same path.
-3. A host that has left its group can make no more calls.
+3. A host that has left its group can make no new calls, except those of a committed turn.
 4. The turn's commit removes its keys. Any other key expires, but not while one of its anchors can
    run again.
 5. If an attempt changed a target while it handled the error that ended it, the target is *renewed*:
-   its keys are removed, and later calls get another `call_id`.
-6. A rerun may have other data. Once it has changed a target, it applies its overwrites again,
-   unless skipped calls build on them. It also empties a collection again if that discards only the
-   earlier attempt's changes.
+   its keys are removed, and later calls get another `call_id`. So is a target for which a rerun has
+   skipped calls that an earlier attempt may have undone. See `unrepeated_cleanups`.
+6. An overwrite is applied again if the turn has overwritten the same value more than once, unless
+   skipped calls build on it. A collection is emptied again if that discards only the earlier
+   attempt's changes.
 
 Rules 2 and 6 use an attempt's *progress* on a target: an entry whose stamp has the order of the
 latest change, and whose salt describes the object, unless someone else has changed it too. To save
@@ -26,6 +27,7 @@ from typing import Final
 
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.turn_keys import (
+    CALL_DIGITS,
     DROP,
     DROP_LATE,
     FOLLOWS_OVERWRITE,
@@ -33,15 +35,17 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     IS_CLEANUP,
     IS_OVER_LIMIT,
     IS_OVERWRITE,
+    IS_REMOVAL,
     IS_SHARED,
     IS_SPENT,
     IS_UNCHANGED,
+    KEEP_LATE,
     MARK,
     MAX_STAMP_BYTES,
-    MAY_REPEAT,
     NO_SALT,
     RENEW,
     RENEWED,
+    RESET,
     RESTART,
     TTL_MS,
     WAITS,
@@ -52,6 +56,7 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     TurnKeyAnswer,
     flags_in,
     is_turn_key,
+    kind_in,
     target_in,
     with_flags,
 )
@@ -71,8 +76,9 @@ from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.standard.queue_items import Items
 
 _EXTENSION_MS: Final = 600_000
+_LATE_CALL_MS: Final = 86_400_000  # how long a committed turn's call may wait for a busy actor
 
-_STARTS_PROGRESS: Final = IS_UNCHANGED | MAY_REPEAT | FOLLOWS_OVERWRITE
+_STARTS_PROGRESS: Final = IS_UNCHANGED | IS_REMOVAL | FOLLOWS_OVERWRITE
 _NO_PROGRESS: Final = Stamp(NO_SALT, 0, 0, b"", b"")
 
 _CLEARS: Final = "queue.clear", "list.clear", "set.clear"
@@ -116,7 +122,7 @@ class TurnKeys:
                 verdict = _malformed()
         if isinstance(verdict, Exception):
             return Reply(ERROR, describe(verdict))
-        if verdict is not None and not (method in _REMOVALS and self._undo(name, key, method)):
+        if verdict is not None and not self._undo(name, key, verdict, method):
             result_digest, packed = self._keys.outcome(name, key)
             if verdict.flags & HAS_FAILED:
                 status, value = pickle.loads(packed)
@@ -128,6 +134,7 @@ class TurnKeys:
         if reply.status is OK or reply.status is RESULT:
             is_unchanged = context._event_count == events and _says_no(reply)  # noqa: SLF001
             digest = with_flags(digest, IS_UNCHANGED) if is_unchanged else digest
+            digest = with_flags(digest, IS_REMOVAL) if method in _REMOVALS else digest
             reply, result_digest, size, packed = storable(reply)
         elif flags_in(digest) & WAITS:
             return reply
@@ -137,19 +144,22 @@ class TurnKeys:
         until = context.stamp + ttl_ms
         if self._takes_outcome(name, key, digest):
             self._keys.add(name, key, (until, digest, result_digest, size), packed)
-            self._note_progress(name, key, until, digest, before, method in _REMOVALS)
+            self._note_progress(name, key, until, digest, before)
         return reply
 
     def look_up(self, name: str, key: str, digest: bytes) -> TurnKeyAnswer:
         """Check the key of a call to an actor, which runs outside the log."""
         verdict = self._check(name, key, digest)
         if isinstance(verdict, Exception):
-            return TurnKeyAnswer(b"", describe(verdict), NO_SALT)
-        if verdict is not None:
-            _, packed = self._keys.outcome(name, key)
-            return TurnKeyAnswer(pickle.loads(packed), None, NO_SALT)
-        renewal = self._stamp(name, target_in(key) + RENEWED)
-        return TurnKeyAnswer(b"", None, NO_SALT if renewal is None else renewal.salt)
+            return TurnKeyAnswer(b"", describe(verdict), NO_SALT, False)
+        reply = b"" if verdict is None else pickle.loads(self._keys.outcome(name, key)[1])
+        renewal = self._stamp(name, target_in(key) + RENEWED) or _NO_PROGRESS
+        return TurnKeyAnswer(reply, None, renewal.salt, self._is_from_member(digest))
+
+    def _is_from_member(self, digest: bytes) -> bool:
+        origin = KeyOrigin.parse((Stamp.parse(digest) or _NO_PROGRESS).origin)
+        store = self._stores.get(origin.group)
+        return store is not None and store.hosts.has_host(origin.host)
 
     def store(self, name: str, key: str, until: int, digest: bytes, reply: bytes) -> None:
         """Store the outcome of a call to an actor."""
@@ -162,14 +172,12 @@ class TurnKeys:
         stamp = Stamp.parse(digest)
         if stamp is None or len(digest) > MAX_STAMP_BYTES:
             return _malformed()
-        origin = KeyOrigin.parse(stamp.origin)
-        store = self._stores.get(origin.group)
-        if store is None or not store.hosts.has_host(origin.host):
-            return TurnCancelled("the call was not applied: its method's host was replaced")
         stored_digest = self._keys.digest(name, key)
         if stored_digest == RESULT_ERASED:
             return actor_erased()
         stored = Stamp.parse(stored_digest)
+        if stored is None and not self._is_from_member(digest):
+            return TurnCancelled("the call was not applied: its method's host was replaced")
         if stored is None or stored.flags & IS_SPENT:
             return None
         if stamp.flags & IS_SHARED:
@@ -177,8 +185,10 @@ class TurnKeys:
             return None if is_first else _unknown_call(stamp)
         if stored.flags & IS_UNCHANGED:
             return stored if self._progress(name, key, stored).order > stored.order else None
-        if stamp.flags & IS_OVERWRITE and self._progress(name, key, stamp).order:
-            return stored if self._progress(name, key, stored).flags & FOLLOWS_OVERWRITE else None
+        if stamp.flags & IS_OVERWRITE:
+            has_others = any(other != key for other in self._keys.listed(name, kind_in(key), ""))
+            if has_others and not self._progress(name, key, stored).flags & FOLLOWS_OVERWRITE:
+                return None
         return stored
 
     def _takes_outcome(self, name: str, key: str, digest: bytes) -> bool:
@@ -194,31 +204,25 @@ class TurnKeys:
         return not flags_in(stored) & IS_SPENT
 
     def _note_progress(
-        self,
-        name: str,
-        key: str,
-        until: int,
-        digest: bytes,
-        before: object = None,
-        is_removal: bool = False,
+        self, name: str, key: str, until: int, digest: bytes, before: object = None
     ) -> None:
         """Update an attempt's progress after a call. `before` is the object's earlier summary."""
         if (stamp := Stamp.parse(digest)) is None:
             return
         earlier = self._progress(name, key, stamp)
         is_new = earlier is _NO_PROGRESS
-        if is_new and not (is_removal or stamp.flags & _STARTS_PROGRESS):
+        if is_new and not stamp.flags & _STARTS_PROGRESS:
             return
         order = max(earlier.order, 0 if stamp.flags & IS_UNCHANGED else stamp.order)
         is_own = is_new or earlier.salt == _salt_of(before)
         salt = _salt_of(self._summary(name)) if is_own else NO_SALT
         flags = IS_UNCHANGED | (earlier.flags | stamp.flags) & FOLLOWS_OVERWRITE
         progress = stamp._replace(salt=salt, flags=flags, order=order)
-        self._keys.store(name, target_in(key) + stamp.attempt.hex(), until, progress.pack(), b"")
+        self._keys.store(name, _progress_key(key, stamp), until, progress.pack(), b"")
 
     def _progress(self, name: str, key: str, stamp: Stamp) -> Stamp:
         """Return the progress of a stamp's attempt on a key's target."""
-        return self._stamp(name, target_in(key) + stamp.attempt.hex()) or _NO_PROGRESS
+        return self._stamp(name, _progress_key(key, stamp)) or _NO_PROGRESS
 
     def _summary(self, name: str) -> object:
         """Return a value that shows whether a collection has changed."""
@@ -230,12 +234,11 @@ class TurnKeys:
         size = getattr(machine, "size", None)
         return size() if callable(size) else None
 
-    def _undo(self, name: str, key: str, method: str) -> bool:
+    def _undo(self, name: str, key: str, removal: Stamp, method: str) -> bool:
         """Forget the changes that followed a stored removal, if it is safe to apply it again."""
-        removal = self._stamp(name, key)
-        if removal is None or self._progress(name, key, removal).salt != _salt_of(
-            self._summary(name)
-        ):
+        if not removal.flags & IS_REMOVAL:
+            return False
+        if self._progress(name, key, removal).salt != _salt_of(self._summary(name)):
             return False
         changes = self._changes(name, key)
         later = {other: each for other, each in changes if each.order > removal.order}
@@ -263,53 +266,50 @@ class TurnKeys:
             if not is_turn_key(key):
                 continue
             stamp = self._stamp(name, key)
-            is_change = action == DROP_LATE if stamp is None else not stamp.flags & IS_UNCHANGED
+            is_late = action in (DROP_LATE, KEEP_LATE)
+            is_change = is_late if stamp is None else not stamp.flags & IS_UNCHANGED
             if result and is_change and (own := self._stamp(group, result)) is not None:
                 changed = own._replace(flags=own.flags & ~IS_UNCHANGED).pack()
                 self._keys.set_digest(group, result, changed)
                 self._note_progress(group, result, context.stamp + TTL_MS, changed)
             if action in (DROP, DROP_LATE) and stamp is not None:
                 self._keys.drop(name, key)
-                self._keys.drop(name, target_in(key) + stamp.attempt.hex())
-            elif action == DROP_LATE and not self._keys.digest(name, key):
-                self._mark(context, name, key, NO_SALT, IS_SPENT, KeyOrigin("", "", []).pack())
-            elif action in (RENEW, RESTART) and stamp is not None and is_change:
-                keys = self._keys.listed(name, target_in(key), "") if action == RENEW else [key]
+                self._keys.drop(name, _progress_key(key, stamp))
+            elif is_late and not self._keys.digest(name, key):
+                mark = _NO_PROGRESS._replace(flags=IS_SPENT, origin=KeyOrigin("", "", []).pack())
+                self._mark(name, key, context.stamp + _LATE_CALL_MS, mark)
+            elif action == RESET or (action in (RENEW, RESTART) and is_change):
+                keys = [key] if action == RESTART else self._keys.listed(name, target_in(key), "")
                 for other in list(keys):
                     self._keys.drop(name, other)
-                salt = stamp.attempt + stamp.order.to_bytes(8)
-                self._mark(context, name, target_in(key) + RENEWED, salt, 0, stamp.origin)
+                if stamp is not None:
+                    mark = stamp._replace(salt=stamp.attempt + stamp.order.to_bytes(8), flags=0)
+                    self._mark(name, target_in(key) + RENEWED, context.stamp + TTL_MS, mark)
 
-    def _mark(
-        self, context: Context, name: str, key: str, salt: bytes, flags: int, origin: bytes
-    ) -> None:
-        stamp = Stamp(salt, flags | IS_UNCHANGED, 0, b"", origin)
-        self._keys.store(name, key, context.stamp + TTL_MS, stamp.pack(), b"")
+    def _mark(self, name: str, key: str, until: int, stamp: Stamp) -> None:
+        self._keys.store(name, key, until, with_flags(stamp.pack(), IS_UNCHANGED), b"")
 
-    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str]]:
-        """Return the keys of cleanups that undid a call that a successful rerun has skipped.
+    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str, bool]]:
+        """Return the calls that may have undone what a successful rerun has skipped.
 
-        `made` lists the rerun's keys, each after its object. A cleanup counts if it was its
-        attempt's last change to the target.
+        `made` lists the rerun's keys, each after its object. So does the result, which also says
+        whether each call was made while handling an error.
         """
-        found = []
         repeated = set(made)
-        for name, key in {(name, target_in(key)): (name, key) for name, key in made}.values():
-            changes = sorted(self._changes(name, key), key=lambda change: change[1].order)
-            last = {stamp.attempt: (other, stamp) for other, stamp in changes}
-            skipped = {stamp.attempt for other, stamp in changes if (name, other) in repeated}
-            for other, stamp in last.values():
-                is_open = stamp.flags & IS_CLEANUP and (name, other) not in repeated
-                if is_open and stamp.attempt in skipped:
-                    found.append((name, other))
-        return found
+        targets = {(name, target_in(key)): (name, key) for name, key in made}.values()
+        return [
+            (name, other, bool(stamp.flags & IS_CLEANUP))
+            for name, key in targets
+            for other, stamp in _undoing(self._changes(name, key), name, repeated)
+        ]
 
     # -- lifetimes ------------------------------------------------------------------------------
 
     def note_revived(self, context: Context, group: str, anchor: Anchor) -> None:
         """Keep the keys of a dead message that has a new place in its slot."""
         origin = KeyOrigin(group, "", [anchor]).pack()
-        self._mark(context, group, _revival_key(anchor.name), NO_SALT, 0, origin)
+        mark = _NO_PROGRESS._replace(origin=origin)
+        self._mark(group, _revival_key(anchor.name), context.stamp + TTL_MS, mark)
 
     def extension_ms(self, key: str, digest: bytes) -> int:
         """Return how much longer a key must be kept now that it has expired, or 0."""
@@ -328,12 +328,39 @@ class TurnKeys:
         return key != revival and bool(self._keys.digest(anchor.group, revival))
 
 
+def _undoing(
+    changes: Iterable[tuple[str, Stamp]], name: str, repeated: set[tuple[str, str]]
+) -> Iterator[tuple[str, Stamp]]:
+    """Yield the changes to one target that follow a repeated one, but were not repeated.
+
+    An attempt's last change counts, unless it was an ordinary call that the rerun has made with
+    other arguments. After a removal, any change counts, since the removal would have discarded it.
+    """
+    ordered = sorted(changes, key=lambda change: (change[1].attempt, change[1].order))
+    last = {stamp.attempt: key for key, stamp in ordered}
+    remade = {kind_in(key): at for at, (key, _) in enumerate(ordered) if (name, key) in repeated}
+    skipped = 0  # the flags of the repeated changes so far, plus one to show that there are any
+    for at, (key, stamp) in enumerate(ordered):
+        if (name, key) in repeated:
+            skipped |= stamp.flags | 1
+        elif skipped & IS_REMOVAL:
+            yield key, stamp
+        elif skipped and last[stamp.attempt] == key:
+            is_replaced = stamp.flags & IS_OVERWRITE or remade.get(kind_in(key), 0) > at
+            if stamp.flags & IS_CLEANUP or not is_replaced:
+                yield key, stamp
+
+
+def _progress_key(key: str, stamp: Stamp) -> str:
+    return target_in(key) + stamp.attempt.hex().rjust(CALL_DIGITS)
+
+
 def _salt_of(summary: object) -> bytes:
     return blake2b(repr(summary).encode(), digest_size=len(NO_SALT)).digest()
 
 
 def _revival_key(message_id: str) -> str:
-    return message_id + MARK + "revived".ljust(48)
+    return message_id + MARK + "revived".ljust(32 + CALL_DIGITS)
 
 
 def _says_no(reply: Reply) -> bool:

@@ -87,7 +87,7 @@ class FetchMethods(StoreBase):
 
     @since(Feature.TURN_KEYS)
     @query(made=RUN_KEYS)
-    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str, bool]]:
         """See `TurnKeys.unrepeated_cleanups`."""
         return self.island.turn_keys.unrepeated_cleanups(made)
 

@@ -25,7 +25,7 @@ class TurnKeyServices(Protocol):
     def spend(self, context: Context, group: str, rows: Iterable[SpentRow]) -> None:
         """See `TurnKeys.spend`."""
 
-    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    def unrepeated_cleanups(self, made: list[tuple[str, str]]) -> list[tuple[str, str, bool]]:
         """See `TurnKeys.unrepeated_cleanups`."""
 
     def note_revived(self, context: Context, group: str, anchor: Anchor) -> None:

@@ -12,8 +12,11 @@ import struct
 from typing import Any, Final, NamedTuple
 
 MARK: Final = "\0 turn "
-CALL_DIGITS: Final = 16
+CALL_DIGITS: Final = 24
 """The length of the ID for a call."""
+
+KIND_DIGITS: Final = 8
+"""How much of that ID is shared by calls to one method, or by overwrites of one map key."""
 
 RENEWED: Final = "renewed".ljust(CALL_DIGITS)
 """Replaces the ID for a call in the key that records a target's latest renewal."""
@@ -42,7 +45,8 @@ FOLLOWS_OVERWRITE: Final = 64
 # These describe the stored outcome:
 IS_UNCHANGED: Final = 128
 HAS_FAILED: Final = 256
-IS_SPENT: Final = 512
+IS_REMOVAL: Final = 512
+IS_SPENT: Final = 1024
 """The turn was committed before its call arrived, so the call's outcome is not needed."""
 
 NO_SALT: Final = bytes(16)
@@ -58,7 +62,7 @@ class Stamp(NamedTuple):
         salt: Makes the callee's `call_id` differ from the one that an earlier call had.
         flags: The constants above.
         order: The call's position among the attempt's calls.
-        attempt: Identifies the attempt.
+        attempt: Identifies the attempt. It starts with the time, so later attempts sort last.
         origin: A packed `KeyOrigin`.
     """
 
@@ -131,9 +135,13 @@ DROP_LATE: Final = 1
 """Remove the key of a call that was not answered yet and may arrive later."""
 KEEP: Final = 2
 """Let the key expire, because a lost attempt's call may still be on its way."""
-RENEW: Final = 3
+KEEP_LATE: Final = 3
+"""Let the key expire, because it may be an earlier attempt's, and this call was not answered."""
+RENEW: Final = 4
 """If this call changed its target, remove all of the turn's keys for that target."""
-RESTART: Final = 4
+RESET: Final = 5
+"""Remove all of the turn's keys for this call's target, which something else has changed."""
+RESTART: Final = 6
 """Remove the key of a call whose run has failed, so that the next attempt starts another."""
 
 
@@ -157,6 +165,8 @@ class TurnKeyAnswer(NamedTuple):
     reply: bytes
     error: Any
     salt: bytes
+    is_from_member: bool
+    """Whether the calling host still belongs to its group."""
 
 
 def is_turn_key(key: str) -> bool:
@@ -167,6 +177,11 @@ def is_turn_key(key: str) -> bool:
 def target_in(key: str) -> str:
     """Return the prefix that a turn key shares with the turn's other keys for its target."""
     return key[:-CALL_DIGITS]
+
+
+def kind_in(key: str) -> str:
+    """Return the prefix that a turn key shares with those for calls of the same kind."""
+    return key[: KIND_DIGITS - CALL_DIGITS]
 
 
 def flags_in(stamp: bytes) -> int:
