@@ -16,7 +16,7 @@ from paxos_ray.client.outages import timed_out
 from paxos_ray.client.progress import display
 from paxos_ray.client.steps import origin_of_task
 from paxos_ray.durable.activity import HostActivity, RunningTurn
-from paxos_ray.durable.calling.context_base import CallingContext
+from paxos_ray.durable.calling.context_base import CallingContext, calling_step
 from paxos_ray.durable.calling.descriptions import about
 from paxos_ray.durable.calling.lazy_hosts import note_use
 from paxos_ray.durable.calling.port import call_store
@@ -888,8 +888,14 @@ class Actors[T](Messages):
     def _ask_host(self, key: ActorKey, method: str, timeout_s: Duration | None, *args: str) -> bool:
         limit_s = limit_of(timeout_s)
         call = ActorMethod(self._client, self.name, encode_key(key), method)
-        if method in (DELETE, FORCE_DELETE) and (keys := method_keys(self._client)) is not None:
-            keys.note_deletion(call._target)  # noqa: SLF001 - same package
+        if method in (DELETE, FORCE_DELETE):  # the caller may run again, and rebuild the actor
+            target = call._target  # noqa: SLF001 - same package
+            if (step := calling_step()) is not None:
+                step._note_deletion((call, (), {}))  # noqa: SLF001 - see `CallingStep`
+            elif (keys := method_keys(self._client)) is not None and FOR_ERASURE in args:
+                keys.note_erasure(target)
+            elif keys is not None:
+                call = call.keyed(keys.key_for(target, method, ()))
         return bool(call.remote(*args).result(limit_s))
 
     def _describe(self, target: str, content: Any) -> tuple[Any, Any, dict[str, Any]]:

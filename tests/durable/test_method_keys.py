@@ -41,6 +41,9 @@ class Account:
         self.count()
         raise ValueError("declined")
 
+    def wait(self):
+        pause_once()
+
     def peek(self):
         return self.balance
 
@@ -293,10 +296,11 @@ def test_a_queue_is_refilled_with_other_rows(island, workers, is_batch):
     assert [value for _, value, *_ in island.queue("jobs").peek(9)] == ["a", "b", "d"]
 
 
-def test_a_queue_that_others_have_used_is_not_cleared_again(island, workers):
+@pytest.mark.parametrize(("rows", "left"), [("ab", "bc"), ("xyz", "xyz")])
+def test_a_queue_in_use_is_cleared_again_only_for_other_rows(island, workers, rows, left):
     def refill(island, account):
         island.queue("jobs").clear()
-        island.queue("jobs").put_many(["a", "b"])
+        island.queue("jobs").put_many(list("ab" if context().attempt == 1 else rows))
         fail_until(2)
 
     workers["w"].work.send(refill)
@@ -305,7 +309,7 @@ def test_a_queue_that_others_have_used_is_not_cleared_again(island, workers):
     with jobs.taking():
         jobs.put("c")
     island.advance(HOUR_MS)
-    assert [value for _, value, *_ in jobs.peek(9)] == ["b", "c"]
+    assert [value for _, value, *_ in jobs.peek(9)] == list(left)
 
 
 def test_a_rerun_with_other_data_leaves_only_its_own(island, workers):
@@ -340,6 +344,73 @@ def test_a_refund_gives_the_next_attempt_new_keys(island, workers, account):
     balance, ids = account.get()
     assert (balance, len(set(ids))) == (100, 3)
     assert (island.counter("orders").value(), island.counter("errors").value()) == (1, 2)
+
+
+@pytest.mark.parametrize("how", ["thread", "unawaited", "own key", "before raise"])
+def test_any_refund_leads_to_another_charge(island, workers, account, how):
+    def order(island, account):
+        account.deposit(100)
+        if context().attempt > 1:
+            return "shipped"
+        if how == "before raise":
+            account.withdraw(100)
+            raise RuntimeError("no stock")
+        try:
+            raise RuntimeError("no stock")
+        except RuntimeError:
+            if how == "thread":
+                with ThreadPoolExecutor() as pool:
+                    pool.submit(account.withdraw, 100)
+            elif how == "unawaited":
+                account.withdraw.remote(100)
+            else:
+                account.withdraw.options(idempotency_key="refund")(100)
+            raise
+
+    assert (handle(island, workers, order), account.peek()) == ("shipped", 100)
+
+
+def test_an_error_that_was_handled_is_no_cleanup(island, workers):
+    def work(island, account):
+        island.map("status").put("job", "running")
+        try:
+            fail_until(2)
+        except RuntimeError:
+            island.map("status").put("warning", "no cache")
+        fail_until(2)
+        return "done"
+
+    assert handle(island, workers, work) == "done"
+
+
+@pytest.mark.parametrize("how", ["delete", "erase"])
+def test_a_deleted_actor_is_rebuilt(island, workers, account, how):
+    def rebuild(island, account):
+        account.deposit(1)
+        getattr(island.actors("accounts"), how)("ann")
+        account.deposit(5)
+        island.map("scratch").put("k", 7)
+        value = island.map("scratch").get("k")
+        island.map("scratch").delete("k")
+        fail_until(2)
+        return value
+
+    assert (handle(island, workers, rebuild), account.peek()) == (7, 5)
+
+
+def test_an_unanswered_call_outlasts_its_host(island, workers, account):
+    account.wait.remote()
+    outside.wait("paused")
+    workers["w"].work(lambda island, account: account.deposit.remote(100) and None)
+    island.actors("workers", Worker, attempts=5)  # replaces the host
+    outside.release("paused")
+    until(lambda: account.peek() == 100)
+
+
+def test_keys_count_toward_no_limit(island, workers):
+    handle(island, workers, lambda island, account: (account.deposit(1), fail_until(9)))
+    keys = island._server._replica._objects.keys
+    assert (len(keys), keys.size_bytes) == (1, 0)
 
 
 def test_a_gauge_returns_to_zero(island, workers):

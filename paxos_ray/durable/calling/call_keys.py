@@ -149,7 +149,7 @@ class MethodKeys:
         self._overwrites = 0
         self._overwritten: dict[str, set[str]] = {}  # the entries, by target
         self._without_keys: set[str] = set()  # the targets of overwrites that had no key
-        self._deleted: set[str] = set()
+        self._erased: set[str] = set()
         self._other_cleanups: list[tuple[str, BaseException]] = []
 
     def key_for(
@@ -183,8 +183,8 @@ class MethodKeys:
                 free = self._unsent.get(subject)
                 number = free.pop() if free else self._counts.get(subject, 0) + 1
                 self._counts[subject] = max(number, self._counts.get(subject, 0))
-                # A rerun deletes an actor again, so it must also repeat the calls that follow.
-                attempt = self._attempt.hex() if target in self._deleted else ""
+                # A rerun erases an actor again, so it must also repeat the calls that follow.
+                attempt = self._attempt.hex() if target in self._erased else ""
                 id = _id_of(f"={entry}" if is_overwrite else method, f"{subject} {number}{attempt}")
             else:
                 flags |= turn_keys.IS_OVER_LIMIT if subject else turn_keys.IS_INCOMPARABLE
@@ -207,9 +207,9 @@ class MethodKeys:
         """Record a call with the user's own key that is made while handling an error."""
         self._other_cleanups.append((target, handled))
 
-    def note_deletion(self, target: str) -> None:
-        """Record that the method is about to delete or erase an actor."""
-        self._deleted.add(target)
+    def note_erasure(self, target: str) -> None:
+        """Record that the method is about to erase an actor, which also erases its keys."""
+        self._erased.add(target)
 
     def made(self) -> list[tuple[str, str]]:
         """Return the object and the key of each call."""
@@ -252,10 +252,11 @@ class MethodKeys:
         cleanups = [call for call in calls if id(call.handled) in causes]
         _await_answers(cleanups)  # the store needs their keys
         rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups)
+        in_handlers = (call for call in calls if call.handled is not None)
+        settled = (call for call in in_handlers if id(call.handled) not in causes)
+        rows += (SpentRow(slot, turn_keys.SETTLE, each.name, each.key, "") for each in settled)
         rows += (SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key, _ in self.undone)
-        changed = self._deleted | {
-            name for name, each in self._other_cleanups if id(each) in causes
-        }
+        changed = self._erased | {name for name, each in self._other_cleanups if id(each) in causes}
         resets = {call.target: call for call in calls if call.target in changed}.values()
         return rows + [SpentRow(slot, turn_keys.RESET, each.name, each.key, "") for each in resets]
 

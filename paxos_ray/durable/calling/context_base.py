@@ -159,6 +159,10 @@ class CallingStep(CallingContext):
         """
         raise NotImplementedError
 
+    def _note_deletion(self, call: Call) -> None:
+        """Record a call that deletes an actor. It has no key, so that it needs no space."""
+        raise NotImplementedError
+
     @property
     def _has_run_before(self) -> bool:
         """Whether an earlier attempt failed or was lost."""

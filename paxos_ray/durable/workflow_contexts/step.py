@@ -377,6 +377,8 @@ class StepContext(StepCalls):
             calls = dict(self._ids)
             free = self._numbers.free()
             self._numbers.resume(free)
+            if self._deleted is not None:
+                self._deleted.at_checkpoint()
         packed = Checkpoint(
             payload,
             code.generation,

@@ -31,6 +31,7 @@ from paxos_ray.durable.data.protocol import ActorName, Origin
 from paxos_ray.durable.workflow_contexts.base import ContextOfRun
 from paxos_ray.durable.workflow_contexts.call_targets import WITHOUT_KEY, CallId, Write, write_of
 from paxos_ray.durable.workflow_contexts.changed_calls import ChangedCalls
+from paxos_ray.durable.workflow_contexts.deleted_targets import DeletedTargets
 from paxos_ray.durable.workflow_contexts.earlier_calls import (
     UNKNOWN,
     EarlierCalls,
@@ -103,7 +104,7 @@ class StepCalls(ContextOfRun, CallingStep):
 
     __slots__ = (
         *("_attempt", "_changed_calls", "_earlier_calls", "_numbering", "_limit", "_held"),
-        *("_clears", "_queries", "_refused", "_starts", "_thread", "_undone"),
+        *("_clears", "_deleted", "_queries", "_refused", "_starts", "_thread", "_undone"),
     )
 
     def __init__(self, group: ActorGroup, invocation: Invocation, attempt: Attempt) -> None:
@@ -118,6 +119,7 @@ class StepCalls(ContextOfRun, CallingStep):
         self._starts: dict[str, NumberedCall] = {}  # the unsent ones, by run ID
         self._thread: int | None = threading.get_ident()  # None once a coroutine has taken over
         self._undone: UndoneCalls | None = None  # created for the first call
+        self._deleted: DeletedTargets | None = None  # likewise
         self._refused: RefusedCalls | None = None  # likewise
         self._clears: RepeatedClears | None = None  # see `_prepare_rerun`
         self._is_holder = attempt.step.holds
@@ -217,6 +219,9 @@ class StepCalls(ContextOfRun, CallingStep):
             key = self._key_named(KeyName(id.id), id.numbered)
         limit.note(write, has_key=key is not None)
         self._note_write(write, id)
+        if key is not None and self._deleted is not None and self._deleted.must_apply(write, id.id):
+            own_id = id_of_call(self.call_id, id.id, self._attempt.number)
+            return self._key_named(KeyName(own_id), id.numbered)
         if key is None or self._refused is None or not isinstance(call[0], Method):
             return key
         refusal = self._refused.replay(id)
@@ -293,12 +298,20 @@ class StepCalls(ContextOfRun, CallingStep):
                 )
             if self._refused is None:
                 self._refused = RefusedCalls(self._records, self._clears is not None)
+                self._deleted = DeletedTargets(self._records, self._clears is not None)
             undone, refused = self._undone, self._refused
         noting = refused.note_earlier(id, write.target)
         noting = undone.add(write, id, handled_error(self._thread)) or noting
         if noting is not None and _may_block():  # a call to an actor could overtake the note
             with suppress(PaxosError):
                 noting.result(_NOTE_TIMEOUT_S)
+
+    def _note_deletion(self, call: Call) -> None:
+        if self._has_notes:
+            write = write_of(call)
+            self._note_write(write, self._identify(call))
+            if self._deleted is not None:
+                self._deleted.note_deletion(write.target)
 
     def _note_failure(self, error: BaseException) -> None:
         """Record the error that has ended the attempt."""

@@ -32,6 +32,7 @@ from paxos_ray.machines.actors.holdings import Holdings
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED, alias_of, is_hashed
 from paxos_ray.machines.actors.schema.holders import RESULT_GONE, holder_in
 from paxos_ray.machines.actors.schema.signal_rows import signalled_run
+from paxos_ray.machines.actors.schema.turn_keys import Stamp, is_turn_key
 from paxos_ray.machines.actors.starts import unwrapped
 from paxos_ray.machines.actors.store import ActorStore
 from paxos_ray.machines.context import Context
@@ -305,7 +306,8 @@ class IdempotencyKeys:
                 self._remove(former.until, name, key)
             self.retired.give_to_successor(name, key)
         until, digest, result_digest, result_size = call
-        size = result_size + KEY_BYTES + len(name) + len(key)
+        is_free = is_turn_key(key) and Stamp.parse(digest) is not None  # see `turn_keys`
+        size = 0 if is_free else result_size + KEY_BYTES + len(name) + len(key)
         self._calls.add((name, key), (until, digest, result_digest, size))
         self._results.add((until, name, key), (packed,))
         if until < self.next_expiry:

@@ -2,7 +2,8 @@
 
 Turn keys are stored with the other idempotency keys, but follow other rules:
 
-1. A key never refuses a first attempt's call. It needs no space, and is compared with nothing.
+1. A key never refuses a first attempt's call. It counts toward no limit, and is compared with
+   nothing.
 2. Every outcome is stored, including an error. A call that changed nothing is applied again, unless
    the same attempt changed its target later: the rerun must then take the same path.
 3. A host that has left its group can make no new calls, except those of a committed turn.
@@ -47,6 +48,7 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     RENEWED,
     RESET,
     RESTART,
+    SETTLE,
     TTL_MS,
     WAITS,
     Anchor,
@@ -132,7 +134,8 @@ class TurnKeys:
         before = self._summary(name)
         reply = apply(without_key(operation))
         if reply.status is OK or reply.status is RESULT:
-            is_unchanged = context._event_count == events and _says_no(reply)  # noqa: SLF001
+            is_silent = context._event_count == events  # noqa: SLF001 - internal API
+            is_unchanged = is_silent and _says_no(method, reply)
             digest = with_flags(digest, IS_UNCHANGED) if is_unchanged else digest
             digest = with_flags(digest, IS_REMOVAL) if method in _REMOVALS else digest
             reply, result_digest, size, packed = storable(reply)
@@ -252,10 +255,10 @@ class TurnKeys:
         return Stamp.parse(self._keys.digest(name, key))
 
     def _changes(self, name: str, key: str) -> Iterator[tuple[str, Stamp]]:
-        """Yield the stored calls of a key's turn that changed the key's target."""
+        """Yield the stored calls of a key's turn that changed or emptied the key's target."""
         for other in self._keys.listed(name, target_in(key), ""):
             stamp = self._stamp(name, other)
-            if stamp is not None and not stamp.flags & IS_UNCHANGED:
+            if stamp is not None and (stamp.flags & IS_REMOVAL or not stamp.flags & IS_UNCHANGED):
                 yield other, stamp
 
     # -- the end of an attempt ------------------------------------------------------------------
@@ -278,6 +281,9 @@ class TurnKeys:
             elif is_late and not self._keys.digest(name, key):
                 mark = _NO_PROGRESS._replace(flags=IS_SPENT, origin=KeyOrigin("", "", []).pack())
                 self._mark(name, key, context.stamp + _LATE_CALL_MS, mark)
+            elif action == SETTLE and stamp is not None:
+                settled = stamp._replace(flags=stamp.flags & ~IS_CLEANUP)
+                self._keys.set_digest(name, key, settled.pack())
             elif action == RESET or (action in (RENEW, RESTART) and is_change):
                 keys = [key] if action == RESTART else self._keys.listed(name, target_in(key), "")
                 for other in list(keys):
@@ -363,11 +369,12 @@ def _revival_key(message_id: str) -> str:
     return message_id + MARK + "revived".ljust(32 + CALL_DIGITS)
 
 
-def _says_no(reply: Reply) -> bool:
+def _says_no(method: str, reply: Reply) -> bool:
     """Return whether a standard object's reply is that of a call that had nothing to do."""
     value = reply.value
     first = value[0] if type(value) is tuple and value else value
-    return reply.status is OK and (value is None or first is False)
+    is_none = value == 0 and (method in _REMOVALS or method.endswith(("_many", "_if_version")))
+    return reply.status is OK and (value is None or first is False or is_none)
 
 
 def _malformed() -> InvalidArguments:

@@ -61,6 +61,7 @@ RESUME: Final = ""
 - Without a timer, it asks whether the actor is idle. See `idle_watch`.
 """
 
+_UNCHANGED_REPLY_BYTES: Final = 64 << 10  # the largest reply of a read that a turn key stores
 _TURN_BYTES: Final = 100  # the overhead of a turn, timer or message
 
 
@@ -86,10 +87,6 @@ class OutcomeRecorder:
         if turn.blame.counted:
             actor.slot.starts.pop(turn.name, None)
             turn.blame = replace(turn.blame, counted=False)
-        if turn.spent:
-            batch.spent += turn.spent
-            batch.size += sum([ITEM_BYTES + len(row.key) for row in turn.spent])
-            turn.spent = ()
         if outcome.run is not None:
             _add_run(batch, turn, outcome.run)
         if turn.stream is not None:
@@ -102,6 +99,10 @@ class OutcomeRecorder:
             if is_last_attempt and timer is not None and not actor.timers[timer.name].repeats:
                 # Cancel first, because the method may have set the timer again.
                 orders = (TimerOrder(timer.name, CANCEL), *orders)
+        if turn.spent:
+            batch.spent += turn.spent
+            batch.size += sum([ITEM_BYTES + len(row.key) for row in turn.spent])
+            turn.spent = ()
         if outcome.state == b"":  # the actor is deleted
             orders = [TimerOrder(name, CANCEL) for name in actor.timers]
         for order in orders:
@@ -265,6 +266,7 @@ def _add_items(batch: Batch, row: ItemsRow) -> int:
 def _add_result(batch: Batch, turn: Turn, keyed: Keyed, outcome: Outcome) -> None:
     """Store the reply to a call with an idempotency key."""
     key, ttl_ms, digest = keyed
+    reply = outcome.reply
     alias_digest = b""
     if turn.key_checked and is_turn_key(key):
         is_same = turn.is_unchanged or (outcome.state is None and not outcome.items)
@@ -272,12 +274,14 @@ def _add_result(batch: Batch, turn: Turn, keyed: Keyed, outcome: Outcome) -> Non
             digest = with_flags(digest, IS_UNCHANGED | HAS_FAILED)
         elif is_same and not (outcome.timers or outcome.messages or outcome.run):
             digest = with_flags(digest, IS_UNCHANGED)
+            if len(reply) > _UNCHANGED_REPLY_BYTES and not turn.spent:
+                reply = b""  # so a repetition always runs
         alias_digest = with_flags(digest, IS_UNCHANGED)  # so that it lasts as long as the key
     elif outcome.error is not None:
         return  # a failed call changed nothing, so a retry with the same key may run
     slot = turn.actor.slot.index
-    batch.results.append(ResultRow(slot, key, ttl_ms, digest, outcome.reply))
-    batch.size += len(outcome.reply)
+    batch.results.append(ResultRow(slot, key, ttl_ms, digest, reply))
+    batch.size += len(reply)
     if is_hashed(key):
         alias = alias_of(turn.actor.key, key)
         batch.results.append(ResultRow(slot, alias, ttl_ms, alias_digest, b""))

@@ -143,6 +143,8 @@ RESET: Final = 5
 """Remove all of the turn's keys for this call's target, which something else has changed."""
 RESTART: Final = 6
 """Remove the key of a call whose run has failed, so that the next attempt starts another."""
+SETTLE: Final = 7
+"""Clear `IS_CLEANUP`, because the error that was being handled did not end the attempt."""
 
 
 class SpentRow(NamedTuple):
