@@ -373,7 +373,7 @@ def _says_no(method: str, reply: Reply) -> bool:
     """Return whether a standard object's reply is that of a call that had nothing to do."""
     value = reply.value
     first = value[0] if type(value) is tuple and value else value
-    is_none = value == 0 and (method in _REMOVALS or method.endswith(("_many", "_if_version")))
+    is_none = value == 0 and (method in _REMOVALS or method.endswith("_many"))
     return reply.status is OK and (value is None or first is False or is_none)
 
 
