@@ -271,6 +271,27 @@ def test_a_rerun_takes_the_path_that_led_to_its_writes(island, workers, account)
     assert account.peek() == 130
 
 
+def test_a_refusal_stands_after_a_crash(island, workers, account):
+    def decline_and_refill(island, account):
+        with suppress(ValueError):
+            account.withdraw(100)
+        island.actors("workers")["other"].work(lambda island, account: account.deposit(100))
+        pause_once()
+
+    done = workers["w"].work.remote(decline_and_refill)
+    kill_at_pause(island)
+    done.result(SOON_S)
+    assert account.peek() == 100
+
+
+def test_a_refusal_is_tried_again_after_a_failure(island, workers, account):
+    workers["w"].work.send(lambda island, account: account.withdraw(100) or "paid")
+    island.advance(0)
+    account.deposit(100)
+    island.advance(HOUR_MS)
+    assert (workers["w"].get(), account.peek()) == ("paid", 0)
+
+
 def test_an_overwrite_does_not_undo_the_calls_after_it(island, workers):
     def reset(island, account):
         if context().attempt == 2:  # as if its calls were made in another order

@@ -110,6 +110,11 @@ class _MethodCall(AutomaticKeys):
         """Whether the call has its response."""
         return self.response is not None and self.response.done()
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether the call has raised an error instead of taking effect."""
+        return self.response is not None and self.response.is_refused
+
     def scoped(self, key: str, prefix: str) -> str:
         """Keep a long prefix as a hash, since the store finds a target's keys by their prefix."""
         if len(prefix + key) <= MAX_KEY_LENGTH:
@@ -252,8 +257,11 @@ class MethodKeys:
         cleanups = [call for call in calls if id(call.handled) in causes]
         _await_answers(cleanups)  # the store needs their keys
         rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups)
-        in_handlers = (call for call in calls if call.handled is not None)
-        settled = (call for call in in_handlers if id(call.handled) not in causes)
+        settled = (
+            call
+            for call in calls
+            if call.is_refused or (call.handled is not None and id(call.handled) not in causes)
+        )
         rows += (SpentRow(slot, turn_keys.SETTLE, each.name, each.key, "") for each in settled)
         rows += (SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key, _ in self.undone)
         changed = self._erased | {name for name, each in self._other_cleanups if id(each) in causes}
@@ -305,7 +313,7 @@ def _digest_of(value: object) -> str:
 _to_json: Callable[[object], str] = json.JSONEncoder(sort_keys=True, default=_digest_of).encode
 
 
-def _encode_plain(value: object) -> str:
+def _encode_plain(value: Any) -> str:
     """Encode built-in types, many times faster than `_digest_of`.
 
     This confuses lists with tuples, but such calls are then merely numbered in one sequence.

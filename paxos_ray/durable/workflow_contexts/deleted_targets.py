@@ -1,8 +1,8 @@
 """Makes a step apply its calls again if it has deleted their effects.
 
 A rerun deletes an actor again, because a deletion has no key, so it must repeat the calls to that
-actor that follow. And if an attempt sets a map key and later deletes it, a rerun needs the key
-again. The attempt notes the call that set it, and the rerun repeats everything from that call on.
+actor that follow. And if an attempt adds a map key or a set member and later removes it, a rerun
+needs it again. The attempt notes the call that added it, and the rerun repeats everything on it.
 """
 
 from contextlib import suppress
@@ -10,6 +10,7 @@ from typing import Final
 
 from paxos_ray.durable.workflow_contexts.call_targets import CallTarget, Write
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords, note_of
+from paxos_ray.handles.sending import Call
 from paxos_ray.wire.errors import PaxosError
 
 _KIND: Final = "deleted"
@@ -28,16 +29,18 @@ class DeletedTargets:
         """Record that the attempt is about to delete an actor."""
         self._deleted.add((actor, None))
 
-    def must_apply(self, write: Write, id: str) -> bool:
+    def must_apply(self, call: Call, write: Write, id: str) -> bool:
         """Record a call, and return whether to apply it even if an earlier attempt has made it."""
-        target, entry = write.target, write.entry
+        handle, args, _ = call
+        is_for_member = args and getattr(handle, "_method", "") in ("set.add", "set.remove")
+        target, entry = write.target, repr(args[0]) if is_for_member else write.entry
         if id in self._noted:
             self._deleted.add((target, entry))
-        elif entry is not None and write.method == "delete":
+        elif entry is not None and write.method in ("delete", "remove"):
             if (first := self._first_calls.pop((target, entry), None)) is not None:
                 with suppress(PaxosError):  # a note must not keep the step from cleaning up
                     self._records.change_notes([note_of(_KIND, (first,))])
-        elif entry is not None and (write.role.is_repeatable or write.method == "put_if_absent"):
+        elif entry is not None and write.role.is_repeatable:
             self._first_calls.setdefault((target, entry), id)
         return (target, entry) in self._deleted
 

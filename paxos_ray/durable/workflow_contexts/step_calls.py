@@ -219,7 +219,7 @@ class StepCalls(ContextOfRun, CallingStep):
             key = self._key_named(KeyName(id.id), id.numbered)
         limit.note(write, has_key=key is not None)
         self._note_write(write, id)
-        if key is not None and self._deleted is not None and self._deleted.must_apply(write, id.id):
+        if key and self._deleted is not None and self._deleted.must_apply(call, write, id.id):
             own_id = id_of_call(self.call_id, id.id, self._attempt.number)
             return self._key_named(KeyName(own_id), id.numbered)
         if key is None or self._refused is None or not isinstance(call[0], Method):

@@ -5,7 +5,8 @@ Turn keys are stored with the other idempotency keys, but follow other rules:
 1. A key never refuses a first attempt's call. It counts toward no limit, and is compared with
    nothing.
 2. Every outcome is stored, including an error. A call that changed nothing is applied again, unless
-   the same attempt changed its target later: the rerun must then take the same path.
+   the same attempt changed its target later: the rerun must then take the same path. The errors
+   of an attempt that was lost are always repeated.
 3. A host that has left its group can make no new calls, except those of a committed turn.
 4. The turn's commit removes its keys. Any other key expires, but not while one of its anchors can
    run again.
@@ -37,6 +38,7 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     IS_OVER_LIMIT,
     IS_OVERWRITE,
     IS_REMOVAL,
+    IS_SETTLED,
     IS_SHARED,
     IS_SPENT,
     IS_UNCHANGED,
@@ -186,6 +188,8 @@ class TurnKeys:
         if stamp.flags & IS_SHARED:
             is_first = stored.attempt == stamp.attempt or stored.flags & IS_UNCHANGED
             return None if is_first else _unknown_call(stamp)
+        if stored.flags & HAS_FAILED and not stored.flags & IS_SETTLED:
+            return stored
         if stored.flags & IS_UNCHANGED:
             return stored if self._progress(name, key, stored).order > stored.order else None
         if stamp.flags & IS_OVERWRITE:
@@ -282,7 +286,7 @@ class TurnKeys:
                 mark = _NO_PROGRESS._replace(flags=IS_SPENT, origin=KeyOrigin("", "", []).pack())
                 self._mark(name, key, context.stamp + _LATE_CALL_MS, mark)
             elif action == SETTLE and stamp is not None:
-                settled = stamp._replace(flags=stamp.flags & ~IS_CLEANUP)
+                settled = stamp._replace(flags=stamp.flags & ~IS_CLEANUP | IS_SETTLED)
                 self._keys.set_digest(name, key, settled.pack())
             elif action == RESET or (action in (RENEW, RESTART) and is_change):
                 keys = [key] if action == RESTART else self._keys.listed(name, target_in(key), "")

@@ -46,7 +46,9 @@ FOLLOWS_OVERWRITE: Final = 64
 IS_UNCHANGED: Final = 128
 HAS_FAILED: Final = 256
 IS_REMOVAL: Final = 512
-IS_SPENT: Final = 1024
+IS_SETTLED: Final = 1024
+"""The attempt has failed, so a refusal may be tried again."""
+IS_SPENT: Final = 2048
 """The turn was committed before its call arrived, so the call's outcome is not needed."""
 
 NO_SALT: Final = bytes(16)
@@ -144,7 +146,7 @@ RESET: Final = 5
 RESTART: Final = 6
 """Remove the key of a call whose run has failed, so that the next attempt starts another."""
 SETTLE: Final = 7
-"""Clear `IS_CLEANUP`, because the error that was being handled did not end the attempt."""
+"""Replace `IS_CLEANUP` with `IS_SETTLED`, for a failed attempt's call that undid nothing."""
 
 
 class SpentRow(NamedTuple):

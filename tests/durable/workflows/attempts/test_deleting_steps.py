@@ -53,10 +53,12 @@ def claim():
     claims = context().island.map("claims")
     claims.increment("count")
     claims.put_if_absent("job", "me")
+    context().island.set("started").add(("job", 1))
     try:
         fail_once()
     except Declined:
         claims.delete("job")
+        context().island.set("started").remove(("job", 1))
         raise
 
 
@@ -64,3 +66,4 @@ def test_a_released_claim_is_made_again(host_steps):
     host_steps.run(claim)
     claims = host_steps.island.map("claims")
     assert (claims.get("job"), claims.get("count")) == ("me", 1)
+    assert host_steps.island.set("started").size() == 1
