@@ -181,8 +181,9 @@ def digest_level(client: Client) -> int:
 
 def method_keys(client: Client) -> Any:
     """Return the `MethodKeys` for a call through this client, or None outside a method."""
-    keys_on = getattr(current_context.get(), "_keys_on", None)
-    return None if keys_on is None else keys_on(client)
+    context = current_context.get()
+    keys_on = getattr(type(context), "_keys_on", None)  # a query's context raises for other names
+    return None if keys_on is None else keys_on(context, client)
 
 
 def is_repeated_step() -> bool:

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from paxos_ray.coordinator.coordinator_watch import CoordinatorWatch
-from paxos_ray.durable.calling.call_keys import NumberedCall
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.workflow_contexts.step_calls import StepCalls
+from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
 from paxos_ray.durable.workflows.attempts.undo_steps import UndoSteps
 from paxos_ray.durable.workflows.client.going_back import RewindPlan
 from paxos_ray.handles.grants import GrantCall

@@ -1,8 +1,7 @@
-"""Gives the calls of code that may run again the same idempotency keys each time.
+"""Gives a method's calls the same idempotency keys in each of its attempts.
 
-A call is identified by its *subject*, a digest of its method and arguments, and by a number that
-tells equal calls apart. `CallNumbers` hands out the numbers, and `MethodKeys` builds a method's
-keys from them. `machines.replica.turn_keys` explains what the island does with those keys.
+A call is identified by its *subject*, a digest of its target, method and arguments, and by a number
+that tells equal calls apart. `machines.replica.turn_keys` says what the island does with the keys.
 """
 
 import json
@@ -30,66 +29,6 @@ MAX_KEYS: Final = 10_000
 
 _CLEANUP_WAIT_S: Final = 10.0
 _SHARED: Final = "shared".ljust(turn_keys.CALL_DIGITS)
-
-
-@dataclass(slots=True, eq=False)
-class NumberedCall:
-    """A call's `number` among equal calls, and how many `tries` with that number were refused."""
-
-    number: int
-    tries: int = 0
-    response: Response[Any] | None = None
-    is_unsent: bool = False
-
-    def on_sent(self, response: Response[Any] | None) -> None:
-        """Serve as the call's `IdempotencyKey.on_sent`."""
-        self.response = response
-        self.is_unsent = response is None
-
-    @property
-    def is_answered(self) -> bool:
-        """Whether the call has ended, even if it was never sent."""
-        return self.is_unsent or (self.response is not None and self.response.done())
-
-    @property
-    def is_refused(self) -> bool:
-        """Whether the call is known to have had no effect. A timeout does not show that."""
-        return self.is_unsent or (self.response is not None and self.response.is_refused)
-
-
-class CallNumbers:
-    """Numbers an attempt's equal calls, and reuses the numbers of those that had no effect.
-
-    A refused call leaves its key unused. If the next equal call had another number, a rerun would
-    apply the first call, which may now succeed, and would then not know about the second.
-
-    `counts` has the highest number for each subject. Use an instance from one thread at a time.
-    """
-
-    __slots__ = ("_open", "counts")
-
-    def __init__(self, counts: dict[str, int]) -> None:
-        self.counts = counts
-        self._open: dict[str, list[NumberedCall]] = {}  # the calls that may yet free their number
-
-    def take(self, subject: str) -> NumberedCall:
-        """Return the number for a call. Pass its `on_sent` along with the call's key."""
-        calls = self._open.setdefault(subject, [])
-        # Calls to one target are answered in order, so the first unanswered one ends the search.
-        while calls and not calls[0].is_refused and calls[0].is_answered:
-            del calls[0]
-        if calls and calls[0].is_refused:
-            refused = calls.pop(0)
-            call = NumberedCall(refused.number, refused.tries + 1)
-        else:
-            self.counts[subject] = self.counts.get(subject, 0) + 1
-            call = NumberedCall(self.counts[subject])
-        calls.append(call)
-        return call
-
-    def forget(self) -> None:
-        """Never reuse the numbers of the calls made so far, as is necessary after a checkpoint."""
-        self._open.clear()
 
 
 @dataclass(slots=True, eq=False)

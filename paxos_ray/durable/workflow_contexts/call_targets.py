@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from paxos_ray.durable.calling.call_keys import NumberedCall
+from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
 from paxos_ray.handles.counter import SetValue
 from paxos_ray.handles.idempotency import MethodWithKey
 from paxos_ray.handles.methods import Method

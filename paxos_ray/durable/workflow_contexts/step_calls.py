@@ -21,7 +21,6 @@ from typing import Any, Final
 from paxos_ray.client.home import HomeClientScope, IslandId
 from paxos_ray.client.response import Response
 from paxos_ray.client.steps import TaskOrigin
-from paxos_ray.durable.calling.call_keys import NumberedCall
 from paxos_ray.durable.calling.context_base import CallingStep, id_of_call
 from paxos_ray.durable.calling.erased_writes import without_data
 from paxos_ray.durable.calling.port import call_store
@@ -47,7 +46,7 @@ from paxos_ray.durable.workflow_contexts.key_limit import (
 )
 from paxos_ray.durable.workflow_contexts.refused_calls import RefusedCalls
 from paxos_ray.durable.workflow_contexts.repeated_clears import RepeatedClears
-from paxos_ray.durable.workflow_contexts.step_numbers import StepNumbers
+from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall, StepNumbers
 from paxos_ray.durable.workflow_contexts.step_records import StepRecords
 from paxos_ray.durable.workflow_contexts.undone_calls import UndoneCalls
 from paxos_ray.durable.workflows.diagnostics.other_islands import (

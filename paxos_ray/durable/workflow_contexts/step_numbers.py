@@ -2,10 +2,11 @@
 
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from paxos_ray.durable.calling.call_keys import CallNumbers, NumberedCall
+from paxos_ray.client.response import Response
 from paxos_ray.durable.calling.waiters import NOT_REFUSED
 
 _SEARCHED_CALLS: Final = 64
@@ -20,24 +21,62 @@ class FreeNumber(NamedTuple):
     tries: int
 
 
-class StepNumbers(CallNumbers):
-    """Adds to `CallNumbers` what a long attempt with threads and checkpoints needs."""
+@dataclass(slots=True, eq=False)
+class NumberedCall:
+    """A call's `number` among equal calls, and how many `tries` with that number were refused."""
 
-    __slots__ = ("_pending", "_reused")
+    number: int
+    tries: int = 0
+    response: Response[Any] | None = None
+    is_unsent: bool = False
+
+    def on_sent(self, response: Response[Any] | None) -> None:
+        """Serve as the call's `IdempotencyKey.on_sent`."""
+        self.response = response
+        self.is_unsent = response is None
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the call has ended, even if it was never sent."""
+        return self.is_unsent or (self.response is not None and self.response.done())
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the call is known to have had no effect. A timeout does not show that."""
+        return self.is_unsent or (self.response is not None and self.response.is_refused)
+
+
+class StepNumbers:
+    """Numbers an attempt's equal calls, and reuses the numbers of those that had no effect.
+
+    A refused call leaves its key unused. If the next equal call had another number, a rerun would
+    apply the first call, which may now succeed, and would then not know about the second.
+
+    `counts` has the highest number for each subject. Use an instance from one thread at a time.
+    """
+
+    __slots__ = ("_open", "_pending", "_reused", "counts")
 
     def __init__(self, counts: dict[str, int]) -> None:
-        super().__init__(counts)
+        self.counts = counts
+        self._open: dict[str, list[NumberedCall]] = {}  # the calls that may yet free their number
         self._pending: deque[NumberedCall] = deque()
         self._reused = 0
 
     def take(self, subject: str) -> NumberedCall:
-        """See `CallNumbers.take`."""
-        calls = self._open.get(subject, [])
-        for index, earlier in enumerate(islice(calls, _SEARCHED_CALLS)):
-            if earlier.is_refused:  # it can overtake a `put` that waits, or another thread's call
-                calls.insert(0, calls.pop(index))
-                break
-        call = super().take(subject)
+        """Return the number for a call. Pass its `on_sent` along with the call's key."""
+        calls = self._open.setdefault(subject, [])
+        while calls and calls[0].is_answered and not calls[0].is_refused:
+            del calls[0]
+        # A refused call can overtake a `put` that waits, or another thread's call.
+        refused = next((each for each in islice(calls, _SEARCHED_CALLS) if each.is_refused), None)
+        if refused is not None:
+            calls.remove(refused)
+            call = NumberedCall(refused.number, refused.tries + 1)
+        else:
+            self.counts[subject] = self.counts.get(subject, 0) + 1
+            call = NumberedCall(self.counts[subject])
+        calls.append(call)
         self._reused += call.tries > 0
         self._drop_results()
         self._pending.append(call)
@@ -78,11 +117,11 @@ class StepNumbers(CallNumbers):
 
     def resume(self, free: Iterable[FreeNumber]) -> None:
         """Reuse only these earlier numbers, as an attempt that starts at this point would."""
-        self.forget()
+        self._open.clear()
         for digest, number, tries in free:
             self._open.setdefault(digest, []).append(NumberedCall(number, tries, is_unsent=True))
 
     def close(self) -> None:
         """Drop the responses. Their errors refer to the step's context, through its frames."""
-        self.forget()
+        self._open.clear()
         self._pending.clear()
