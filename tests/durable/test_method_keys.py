@@ -292,6 +292,31 @@ def test_a_refusal_is_tried_again_after_a_failure(island, workers, account):
     assert (workers["w"].get(), account.peek()) == ("paid", 0)
 
 
+def test_an_empty_queue_is_not_cleared_after_a_callee_has_filled_it(island, workers):
+    def refill(island, account):
+        island.queue("jobs").clear()
+        island.actors("workers")["other"].work(lambda island, _: island.queue("jobs").put("a"))
+        fail_until(2)
+
+    handle(island, workers, refill)
+    assert island.queue("jobs").size() == 1
+
+
+def test_a_retried_message_polls_an_object(island, workers):
+    def claim(island, account):
+        account.peek()
+        if not island.set("ready").remove_many(["job"]):
+            island.counter("polls").increment()
+            raise RuntimeError("not yet")
+        return "done"
+
+    workers["w"].work.send(claim)
+    island.advance(0)
+    island.set("ready").add("job")
+    island.advance(HOUR_MS)
+    assert workers["w"].get() == "done"
+
+
 def test_an_overwrite_does_not_undo_the_calls_after_it(island, workers):
     def reset(island, account):
         if context().attempt == 2:  # as if its calls were made in another order

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b, sha256
+from itertools import takewhile
 from typing import Any, Final
 
 from paxos_ray.client.response import Response
@@ -53,6 +54,11 @@ class _MethodCall(AutomaticKeys):
     def is_refused(self) -> bool:
         """Whether the call has raised an error instead of taking effect."""
         return self.response is not None and self.response.is_refused
+
+    @property
+    def is_for_actor(self) -> bool:
+        """Whether the target starts with an actor's key. See `Method._target`."""
+        return not self.target.startswith(" ")
 
     def scoped(self, key: str, prefix: str) -> str:
         """Keep a long prefix as a hash, since the store finds a target's keys by their prefix."""
@@ -196,11 +202,14 @@ class MethodKeys:
         cleanups = [call for call in calls if id(call.handled) in causes]
         _await_answers(cleanups)  # the store needs their keys
         rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups)
-        settled = (
-            call
-            for call in calls
-            if call.is_refused or (call.handled is not None and id(call.handled) not in causes)
+        # An actor may have changed an object since a call found nothing to do there.
+        after_actors = takewhile(
+            lambda call: not call.is_for_actor or call.is_refused, reversed(calls)
         )
+        settled = dict.fromkeys(call for call in after_actors if not call.is_for_actor)
+        for call in calls:
+            if call.is_refused or (call.handled is not None and id(call.handled) not in causes):
+                settled[call] = None
         rows += (SpentRow(slot, turn_keys.SETTLE, each.name, each.key, "") for each in settled)
         rows += (SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key, _ in self.undone)
         changed = self._erased | {name for name, each in self._other_cleanups if id(each) in causes}

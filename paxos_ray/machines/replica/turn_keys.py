@@ -5,8 +5,8 @@ Turn keys are stored with the other idempotency keys, but follow other rules:
 1. A key never refuses a first attempt's call. It counts toward no limit, and is compared with
    nothing.
 2. Every outcome is stored, including an error. A call that changed nothing is applied again, unless
-   the same attempt changed its target later: the rerun must then take the same path. The errors
-   of an attempt that was lost are always repeated.
+   the same attempt changed its target later: the rerun must then take the same path. An error,
+   or an object's reply, is also repeated until its attempt has failed and *settled* it.
 3. A host that has left its group can make no new calls, except those of a committed turn.
 4. The turn's commit removes its keys. Any other key expires, but not while one of its anchors can
    run again.
@@ -188,7 +188,8 @@ class TurnKeys:
         if stamp.flags & IS_SHARED:
             is_first = stored.attempt == stamp.attempt or stored.flags & IS_UNCHANGED
             return None if is_first else _unknown_call(stamp)
-        if stored.flags & HAS_FAILED and not stored.flags & IS_SETTLED:
+        must_settle = stored.flags & (HAS_FAILED if name in self._stores else IS_UNCHANGED)
+        if must_settle and not stored.flags & IS_SETTLED:
             return stored
         if stored.flags & IS_UNCHANGED:
             return stored if self._progress(name, key, stored).order > stored.order else None

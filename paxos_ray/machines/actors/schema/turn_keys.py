@@ -47,7 +47,7 @@ IS_UNCHANGED: Final = 128
 HAS_FAILED: Final = 256
 IS_REMOVAL: Final = 512
 IS_SETTLED: Final = 1024
-"""The attempt has failed, so a refusal may be tried again."""
+"""The attempt has failed, so a call that changed nothing may be tried again."""
 IS_SPENT: Final = 2048
 """The turn was committed before its call arrived, so the call's outcome is not needed."""
 
