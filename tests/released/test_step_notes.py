@@ -6,6 +6,7 @@ import pytest
 
 from paxos_ray import IdempotencyConflict
 from paxos_ray.durable.workflow_contexts.call_targets import CallId, CallTarget, Write
+from paxos_ray.durable.workflow_contexts.deleted_targets import DeletedTargets
 from paxos_ray.durable.workflow_contexts.key_limit import KeyLimit
 from paxos_ray.durable.workflow_contexts.refused_calls import RefusedCalls
 from paxos_ray.durable.workflow_contexts.step_numbers import NumberedCall
@@ -16,7 +17,7 @@ from paxos_ray.machines.standard import roles
 
 class Recorded(StepRecords):
     def keys_on(self, name):
-        return (Path(__file__).parent / "step-notes-1" / "notes.jsonl").read_text().splitlines()
+        return (Path(__file__).parent / "step-notes-1" / "notes.txt").read_text().splitlines()
 
 
 RECORDS = Recorded(None, "orders", "sann", "run", "tag")
@@ -38,3 +39,7 @@ def test_a_refusal_is_replayed():
 
 def test_calls_without_keys_are_known():
     assert KeyLimit(RECORDS, is_repeat=True).may_be_doubled(CHARGE)
+
+
+def test_a_deleted_key_is_written_again():
+    assert DeletedTargets(RECORDS, is_repeat=True).must_apply((None, (), {}), CHARGE, CHARGE_ID.id)

@@ -55,8 +55,8 @@ UNSEEN = {
     r"|\.(consistency|options|options_of|patience_s)` is gone)": (
         "another class of the same name was described"
     ),
-    r"`paxos_ray\.LargeMap\.idempotency_key\.attach_to_standard` is gone": (
-        "only handles called it, and the reference never had it"
+    r"`paxos_ray\.LargeMap\.idempotency_key(\.attach_to_standard` is gone|` is unpacked)": (
+        "only handles used it, and the reference never had it"
     ),
     r"`paxos_ray\.machines\.(Election|Lock|Semaphore)\.load_single` is gone": (
         "only `load` of the same class called it"

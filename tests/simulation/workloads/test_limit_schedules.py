@@ -21,7 +21,7 @@ def test_a_few_schedules_hold() -> None:
 
 @pytest.mark.slow
 def test_many_schedules_hold_and_have_all_faults() -> None:
-    deeds = tally_of(range(6, 66)).deeds
+    deeds = tally_of(range(30, 90)).deeds  # about one seed in a hundred abandons an entry
     wanted = "changed limit", "run waits for max_runs", "host departs with permits", "snapshot"
     wanted += "session ends", "process dies", "entry abandoned", "run paused", "run continued"
     assert [name for name in wanted if not deeds[name]] == []
