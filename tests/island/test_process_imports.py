@@ -33,7 +33,7 @@ PROCESSES = {
     "starter": Process("transport.starter transport.registry", 221, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
-        650,
+        651,
         "citizen coordinator durable.host.host island storage",
     ),
 }
