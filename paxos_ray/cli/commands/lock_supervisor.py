@@ -167,13 +167,13 @@ class Supervisor:
             left = [pid for pid in found if not spare or found[pid].session == os.getsid(0)]
             empty_scans = 0 if left or self._code is None else empty_scans + 1
             deadline, now = self._stop.earliest(self._lease), time.monotonic()
-            if now >= deadline.kill_at:
-                _send(left, signal.SIGKILL)
-            elif not terminated and now >= deadline.terminate_at:
+            if not terminated and now >= deadline.terminate_at:
                 # Only once, so that a script can start processes to clean up.
                 _send(left, signal.SIGTERM)
                 _send(left, signal.SIGCONT)
                 terminated, leftovers = True, len(left) if spare else 0
+            if now >= deadline.kill_at:
+                _send(left, signal.SIGKILL)
         assert self._code is not None
         return CommandEnded(self._code, self._expired, leftovers)
 

@@ -168,6 +168,17 @@ def test_children_that_outlive_the_script_are_stopped(run: Any) -> None:
     assert (ran.code, "stopped 1 process" in ran.err, running()) == (3, True, [])
 
 
+@pytest.mark.slow
+def test_they_are_reported_if_the_grace_period_passes_during_a_scan(
+    run: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow = "import time, paxos_ray.system as system; scan = system.processes; "
+    slow += "system.processes = lambda: time.sleep(1.3) or scan(); "
+    monkeypatch.setattr(lock, "_SUPERVISOR", slow + lock._SUPERVISOR)
+    ran = run("sleep 300 & echo $! >> pids; exit 3", lambda: None, count=1)
+    assert (ran.code, "stopped 1 process" in ran.err, running()) == (3, True, [])
+
+
 def test_a_daemon_outlives_a_command_that_exits_by_itself(run: Any) -> None:
     daemon = "import subprocess as s; print(s.Popen(['sleep', '300'], start_new_session=True).pid)"
     ran = run(f'{sys.executable} -Sc "{daemon}" >> pids', lambda: None, count=1)
