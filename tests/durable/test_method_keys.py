@@ -292,10 +292,17 @@ def test_a_refusal_is_tried_again_after_a_failure(island, workers, account):
     assert (workers["w"].get(), account.peek()) == ("paid", 0)
 
 
-def test_an_empty_queue_is_not_cleared_after_a_callee_has_filled_it(island, workers):
+@pytest.mark.parametrize("callee_fails", [False, True])
+def test_an_empty_queue_is_not_cleared_after_a_callee_has_filled_it(island, workers, callee_fails):
     def refill(island, account):
+        def fill(island, account):
+            island.queue("jobs").put("a")
+            if callee_fails and island.counter("failures").value() == 0:
+                island.counter("failures").increment()
+                raise RuntimeError("once")
+
         island.queue("jobs").clear()
-        island.actors("workers")["other"].work(lambda island, _: island.queue("jobs").put("a"))
+        island.actors("workers")["other"].work(fill)
         fail_until(2)
 
     handle(island, workers, refill)

@@ -203,10 +203,8 @@ class MethodKeys:
         _await_answers(cleanups)  # the store needs their keys
         rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups)
         # An actor may have changed an object since a call found nothing to do there.
-        after_actors = takewhile(
-            lambda call: not call.is_for_actor or call.is_refused, reversed(calls)
-        )
-        settled = dict.fromkeys(call for call in after_actors if not call.is_for_actor)
+        after_actors = takewhile(lambda call: not call.is_for_actor, reversed(calls))
+        settled = dict.fromkeys(after_actors)
         for call in calls:
             if call.is_refused or (call.handled is not None and id(call.handled) not in causes):
                 settled[call] = None
