@@ -41,7 +41,7 @@ from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.sending import Message, Send, send_from_replicated, sending_context
 from paxos_ray.handles.step_grants import is_followed, note_call
 from paxos_ray.machines import Operation
-from paxos_ray.machines.actors.schema.turn_keys import IS_OVERWRITE
+from paxos_ray.machines.actors.schema.turn_keys import DELETES, IS_OVERWRITE
 from paxos_ray.machines.context import Context, current_context
 from paxos_ray.machines.level import OLDEST_SERVED, Feature
 from paxos_ray.machines.operations import REGISTRY, unqualified
@@ -310,6 +310,7 @@ class Method[T](Identified):
         role = declaration_of(method).role
         entry = arguments[0] if role.is_per_key and arguments and type(arguments[0]) is str else ""
         flags = IS_OVERWRITE if role.is_repeatable else 0
+        flags |= DELETES if role.is_repeatable and role.is_cleanup else 0
         key: IdempotencyKey | None = keys.key_for(self._target, method, call, flags, entry)
         return key
 

@@ -309,17 +309,27 @@ def test_an_empty_queue_is_not_cleared_after_a_callee_has_filled_it(island, work
     assert island.queue("jobs").size() == 1
 
 
-def test_a_retried_message_polls_an_object(island, workers):
+@pytest.mark.parametrize("tells_an_actor", [False, True])
+@pytest.mark.parametrize("poll", ["remove", "add", "compare"])
+def test_a_retried_message_polls_an_object(island, workers, poll, tells_an_actor):
     def claim(island, account):
-        account.peek()
-        if not island.set("ready").remove_many(["job"]):
-            island.counter("polls").increment()
+        polls = {
+            "remove": lambda: island.set("ready").remove_many(["job"]),
+            "add": lambda: island.map("claims").put_if_absent("job", "me"),
+            "compare": lambda: island.counter("turn").compare_and_set(1, 2),
+        }
+        if not polls[poll]():
+            account.deposit(1) if tells_an_actor else island.counter("polls").increment()
             raise RuntimeError("not yet")
         return "done"
 
+    island.map("claims").put("job", "someone else")
     workers["w"].work.send(claim)
     island.advance(0)
+    assert workers["w"].get() is None
     island.set("ready").add("job")
+    island.map("claims").delete("job")
+    island.counter("turn").set(1)
     island.advance(HOUR_MS)
     assert workers["w"].get() == "done"
 

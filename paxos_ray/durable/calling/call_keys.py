@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b, sha256
-from itertools import takewhile
 from typing import Any, Final
 
 from paxos_ray.client.response import Response
@@ -202,13 +201,14 @@ class MethodKeys:
         cleanups = [call for call in calls if id(call.handled) in causes]
         _await_answers(cleanups)  # the store needs their keys
         rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups)
-        # An actor may have changed an object since a call found nothing to do there.
-        after_actors = takewhile(lambda call: not call.is_for_actor, reversed(calls))
-        settled = dict.fromkeys(after_actors)
-        for call in calls:
+        action = turn_keys.SETTLE
+        for call in reversed(calls):
             if call.is_refused or (call.handled is not None and id(call.handled) not in causes):
-                settled[call] = None
-        rows += (SpentRow(slot, turn_keys.SETTLE, each.name, each.key, "") for each in settled)
+                rows.append(SpentRow(slot, turn_keys.SETTLE, call.name, call.key, ""))
+            elif not call.is_for_actor:
+                rows.append(SpentRow(slot, action, call.name, call.key, ""))
+            if call.is_for_actor:  # it may have written to the objects that were called before it
+                action = turn_keys.SETTLE_IF_SAFE
         rows += (SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key, _ in self.undone)
         changed = self._erased | {name for name, each in self._other_cleanups if id(each) in causes}
         resets = {call.target: call for call in calls if call.target in changed}.values()

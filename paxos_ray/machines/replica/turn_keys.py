@@ -30,6 +30,7 @@ from typing import Final
 from paxos_ray.machines.actors.schema.erasure_rows import RESULT_ERASED
 from paxos_ray.machines.actors.schema.turn_keys import (
     CALL_DIGITS,
+    DELETES,
     DROP,
     DROP_LATE,
     FOLLOWS_OVERWRITE,
@@ -51,6 +52,7 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     RESET,
     RESTART,
     SETTLE,
+    SETTLE_IF_SAFE,
     TTL_MS,
     WAITS,
     Anchor,
@@ -242,11 +244,13 @@ class TurnKeys:
         size = getattr(machine, "size", None)
         return size() if callable(size) else None
 
+    def _is_untouched(self, name: str, key: str, stamp: Stamp) -> bool:
+        """Return whether only a stamp's attempt has changed an object since its progress began."""
+        return self._progress(name, key, stamp).salt == _salt_of(self._summary(name))
+
     def _undo(self, name: str, key: str, removal: Stamp, method: str) -> bool:
         """Forget the changes that followed a stored removal, if it is safe to apply it again."""
-        if not removal.flags & IS_REMOVAL:
-            return False
-        if self._progress(name, key, removal).salt != _salt_of(self._summary(name)):
+        if not (removal.flags & IS_REMOVAL and self._is_untouched(name, key, removal)):
             return False
         changes = self._changes(name, key)
         later = {other: each for other, each in changes if each.order > removal.order}
@@ -286,9 +290,11 @@ class TurnKeys:
             elif is_late and not self._keys.digest(name, key):
                 mark = _NO_PROGRESS._replace(flags=IS_SPENT, origin=KeyOrigin("", "", []).pack())
                 self._mark(name, key, context.stamp + _LATE_CALL_MS, mark)
-            elif action == SETTLE and stamp is not None:
-                settled = stamp._replace(flags=stamp.flags & ~IS_CLEANUP | IS_SETTLED)
-                self._keys.set_digest(name, key, settled.pack())
+            elif action in (SETTLE, SETTLE_IF_SAFE) and stamp is not None:
+                is_at_risk = action == SETTLE_IF_SAFE and stamp.flags & DELETES
+                if not is_at_risk or self._is_untouched(name, key, stamp):
+                    settled = stamp._replace(flags=stamp.flags & ~IS_CLEANUP | IS_SETTLED)
+                    self._keys.set_digest(name, key, settled.pack())
             elif action == RESET or (action in (RENEW, RESTART) and is_change):
                 keys = [key] if action == RESTART else self._keys.listed(name, target_in(key), "")
                 for other in list(keys):

@@ -42,6 +42,8 @@ WAITS: Final = 16
 IS_OVERWRITE: Final = 32
 FOLLOWS_OVERWRITE: Final = 64
 """The call may build on an overwrite that the attempt has made to the same target."""
+DELETES: Final = 4096
+"""The call only removes data."""
 # These describe the stored outcome:
 IS_UNCHANGED: Final = 128
 HAS_FAILED: Final = 256
@@ -147,6 +149,8 @@ RESTART: Final = 6
 """Remove the key of a call whose run has failed, so that the next attempt starts another."""
 SETTLE: Final = 7
 """Replace `IS_CLEANUP` with `IS_SETTLED`, for a failed attempt's call that undid nothing."""
+SETTLE_IF_SAFE: Final = 8
+"""Settle a call that preceded a call to an actor, unless it could delete what that actor wrote."""
 
 
 class SpentRow(NamedTuple):
