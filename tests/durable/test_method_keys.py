@@ -334,6 +334,36 @@ def test_a_retried_message_polls_an_object(island, workers, poll, tells_an_actor
     assert workers["w"].get() == "done"
 
 
+def test_repeated_overwrites_do_not_undo_a_callees_writes(island, workers):
+    def change(island, account):
+        island.map("m").increment("k")
+        island.set("s").remove(1)
+
+    def reset(island, account):
+        for value in 1, 5:
+            island.map("m").put("k", value)
+            island.set("s").add(value)
+        island.actors("workers")["other"].work(change)
+        fail_until(2)
+
+    handle(island, workers, reset)
+    assert (island.map("m").get("k"), island.set("s").size()) == (6, 1)
+
+
+def test_a_removed_marker_is_added_again_to_a_set_in_use(island, workers):
+    def claim(island, account):
+        island.set("started").add("job")
+        if context().attempt == 1:
+            island.set("started").remove("job")
+            raise RuntimeError("not yet")
+
+    workers["w"].work.send(claim)
+    island.advance(0)
+    island.set("started").add("another job")
+    island.advance(HOUR_MS)
+    assert island.set("started").size() == 2
+
+
 def test_an_overwrite_does_not_undo_the_calls_after_it(island, workers):
     def reset(island, account):
         if context().attempt == 2:  # as if its calls were made in another order

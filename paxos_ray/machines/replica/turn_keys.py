@@ -14,8 +14,8 @@ Turn keys are stored with the other idempotency keys, but follow other rules:
    its keys are removed, and later calls get another `call_id`. So is a target for which a rerun has
    skipped calls that an earlier attempt may have undone. See `unrepeated_cleanups`.
 6. An overwrite is applied again if the turn has overwritten the same value more than once, unless
-   skipped calls build on it. A collection is emptied again if that discards only the earlier
-   attempt's changes.
+   skipped calls build on it or someone else has changed it since. A collection is emptied again if
+   that discards only the earlier attempt's changes.
 
 Rules 2 and 6 use an attempt's *progress* on a target: an entry whose stamp has the order of the
 latest change, and whose salt describes the object, unless someone else has changed it too. To save
@@ -44,6 +44,7 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     IS_SPENT,
     IS_UNCHANGED,
     KEEP_LATE,
+    KIND_DIGITS,
     MARK,
     MAX_STAMP_BYTES,
     NO_SALT,
@@ -78,6 +79,7 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.operations import KEYED, MAX_TTL_MS, Operation, without_key
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys, storable
 from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply, Status
+from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.standard.queue_items import Items
 
@@ -128,7 +130,9 @@ class TurnKeys:
                 verdict = _malformed()
         if isinstance(verdict, Exception):
             return Reply(ERROR, describe(verdict))
-        if verdict is not None and not self._undo(name, key, verdict, method):
+        if verdict is not None and not (
+            self._must_overwrite(operation, verdict) or self._undo(name, key, verdict, method)
+        ):
             result_digest, packed = self._keys.outcome(name, key)
             if verdict.flags & HAS_FAILED:
                 status, value = pickle.loads(packed)
@@ -152,6 +156,8 @@ class TurnKeys:
         if self._takes_outcome(name, key, digest):
             self._keys.add(name, key, (until, digest, result_digest, size), packed)
             self._note_progress(name, key, until, digest, before)
+            if flags_in(digest) & (IS_OVERWRITE | IS_UNCHANGED) == IS_OVERWRITE:
+                self._note_overwrite(operation, until, digest)
         return reply
 
     def look_up(self, name: str, key: str, digest: bytes) -> TurnKeyAnswer:
@@ -195,11 +201,34 @@ class TurnKeys:
             return stored
         if stored.flags & IS_UNCHANGED:
             return stored if self._progress(name, key, stored).order > stored.order else None
-        if stamp.flags & IS_OVERWRITE:
-            has_others = any(other != key for other in self._keys.listed(name, kind_in(key), ""))
-            if has_others and not self._progress(name, key, stored).flags & FOLLOWS_OVERWRITE:
-                return None
         return stored
+
+    def _must_overwrite(self, operation: Operation, stored: Stamp) -> bool:
+        """Return whether a value is still as the turn's several overwrites have left it."""
+        name, _, (key, *_) = operation
+        if stored.flags & (IS_OVERWRITE | IS_UNCHANGED) != IS_OVERWRITE:
+            return False
+        latest = self._stamp(name, _overwritten_key(key))
+        is_own = latest is not None and latest.salt == self._value_salt(operation)
+        return is_own and not self._progress(name, key, stored).flags & FOLLOWS_OVERWRITE
+
+    def _note_overwrite(self, operation: Operation, until: int, digest: bytes) -> None:
+        """Remember an overwritten value, if the turn has overwritten it before."""
+        name, _, (key, *_) = operation
+        if any(other != key for other in self._keys.listed(name, kind_in(key), "")):
+            stamp = Stamp.parse(digest) or _NO_PROGRESS
+            latest = stamp._replace(salt=self._value_salt(operation), flags=0)
+            self._mark(name, _overwritten_key(key), until, latest)
+
+    def _value_salt(self, operation: Operation) -> bytes:
+        """Describe what a call overwrites: one key of a map, or else its whole object."""
+        name, _, (_, _, _, method, *arguments) = operation
+        machine = self._objects.get(name)
+        map_key = arguments[0] if arguments and declaration_of(method).role.is_per_key else None
+        if not (isinstance(machine, Map) and type(map_key) is str):
+            return _salt_of(self._summary(name))
+        entry = machine.entry(map_key)
+        return _salt_of(None if entry is None else entry[1])  # its version
 
     def _takes_outcome(self, name: str, key: str, digest: bytes) -> bool:
         """Remove what a key has stored and return whether a new outcome should replace it."""
@@ -287,6 +316,8 @@ class TurnKeys:
             if action in (DROP, DROP_LATE) and stamp is not None:
                 self._keys.drop(name, key)
                 self._keys.drop(name, _progress_key(key, stamp))
+                if stamp.flags & IS_OVERWRITE:
+                    self._keys.drop(name, _overwritten_key(key))
             elif is_late and not self._keys.digest(name, key):
                 mark = _NO_PROGRESS._replace(flags=IS_SPENT, origin=KeyOrigin("", "", []).pack())
                 self._mark(name, key, context.stamp + _LATE_CALL_MS, mark)
@@ -363,13 +394,18 @@ def _undoing(
         elif skipped & IS_REMOVAL:
             yield key, stamp
         elif skipped and last[stamp.attempt] == key:
-            is_replaced = stamp.flags & IS_OVERWRITE or remade.get(kind_in(key), 0) > at
+            only_sets = stamp.flags & (IS_OVERWRITE | DELETES) == IS_OVERWRITE
+            is_replaced = only_sets or remade.get(kind_in(key), 0) > at
             if stamp.flags & IS_CLEANUP or not is_replaced:
                 yield key, stamp
 
 
 def _progress_key(key: str, stamp: Stamp) -> str:
     return target_in(key) + stamp.attempt.hex().rjust(CALL_DIGITS)
+
+
+def _overwritten_key(key: str) -> str:
+    return kind_in(key) + "overwritten".rjust(CALL_DIGITS - KIND_DIGITS)
 
 
 def _salt_of(summary: object) -> bytes:
