@@ -284,6 +284,23 @@ def test_a_refusal_stands_after_a_crash(island, workers, account):
     assert account.peek() == 100
 
 
+def test_a_refusal_stands_once_a_later_attempt_has_fixed_it(island, workers, account):
+    def top_up_and_pay(island, account):
+        try:
+            account.withdraw(100)
+        except ValueError:
+            pause_once()
+            account.deposit(300)
+            account.withdraw(100)
+        fail_until(2)
+        return "done"
+
+    workers["w"].work.send(top_up_and_pay)
+    kill_at_pause(island)
+    island.advance(HOUR_MS)
+    assert (workers["w"].get(), account.peek()) == ("done", 200)
+
+
 def test_a_refusal_is_tried_again_after_a_failure(island, workers, account):
     workers["w"].work.send(lambda island, account: account.withdraw(100) or "paid")
     island.advance(0)

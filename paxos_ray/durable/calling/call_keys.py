@@ -174,7 +174,7 @@ class MethodKeys:
         answered = turn_keys.KEEP if keeps else turn_keys.DROP
         late = turn_keys.KEEP_LATE if self.may_repeat else turn_keys.DROP_LATE
         return [
-            SpentRow(slot, answered if call.is_answered else late, call.name, call.key, result)
+            SpentRow(slot, answered if call.is_answered else late, call.name, call.key, result, b"")
             for call in self._sent()
         ]
 
@@ -197,22 +197,26 @@ class MethodKeys:
             elif call.subject in succeeded and response.error is not error:
                 causes.discard(id(response.error))
             elif not response.is_refused and response.has_run:
-                rows.append(SpentRow(slot, turn_keys.RESTART, call.name, call.key, ""))
+                rows.append(SpentRow(slot, turn_keys.RESTART, call.name, call.key, "", b""))
         cleanups = [call for call in calls if id(call.handled) in causes]
         _await_answers(cleanups)  # the store needs their keys
-        rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "") for each in cleanups)
+        rows += (SpentRow(slot, turn_keys.RENEW, each.name, each.key, "", b"") for each in cleanups)
         action = turn_keys.SETTLE
         for call in reversed(calls):
             if call.is_refused or (call.handled is not None and id(call.handled) not in causes):
-                rows.append(SpentRow(slot, turn_keys.SETTLE, call.name, call.key, ""))
+                rows.append(SpentRow(slot, turn_keys.SETTLE, call.name, call.key, "", call.stamp))
             elif not call.is_for_actor:
-                rows.append(SpentRow(slot, action, call.name, call.key, ""))
+                rows.append(SpentRow(slot, action, call.name, call.key, "", call.stamp))
             if call.is_for_actor:  # it may have written to the objects that were called before it
                 action = turn_keys.SETTLE_IF_SAFE
-        rows += (SpentRow(slot, turn_keys.RENEW, name, key, "") for name, key, _ in self.undone)
+        rows += (
+            SpentRow(slot, turn_keys.RENEW, name, key, "", b"") for name, key, _ in self.undone
+        )
         changed = self._erased | {name for name, each in self._other_cleanups if id(each) in causes}
         resets = {call.target: call for call in calls if call.target in changed}.values()
-        return rows + [SpentRow(slot, turn_keys.RESET, each.name, each.key, "") for each in resets]
+        return rows + [
+            SpentRow(slot, turn_keys.RESET, each.name, each.key, "", b"") for each in resets
+        ]
 
     def close(self) -> None:
         """Forget the calls. Their exceptions refer to this object, through the method's frames."""

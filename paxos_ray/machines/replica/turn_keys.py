@@ -47,6 +47,7 @@ from paxos_ray.machines.actors.schema.turn_keys import (
     KIND_DIGITS,
     MARK,
     MAX_STAMP_BYTES,
+    MAY_REPEAT,
     NO_SALT,
     RENEW,
     RENEWED,
@@ -86,7 +87,7 @@ from paxos_ray.machines.standard.queue_items import Items
 _EXTENSION_MS: Final = 600_000
 _LATE_CALL_MS: Final = 86_400_000  # how long a committed turn's call may wait for a busy actor
 
-_STARTS_PROGRESS: Final = IS_UNCHANGED | IS_REMOVAL | FOLLOWS_OVERWRITE
+_STARTS_PROGRESS: Final = IS_UNCHANGED | MAY_REPEAT | IS_REMOVAL | FOLLOWS_OVERWRITE
 _NO_PROGRESS: Final = Stamp(NO_SALT, 0, 0, b"", b"")
 
 _CLEARS: Final = "queue.clear", "list.clear", "set.clear"
@@ -303,7 +304,7 @@ class TurnKeys:
 
     def spend(self, context: Context, group: str, rows: Iterable[SpentRow]) -> None:
         """Apply the rows of a commit to `group`."""
-        for _, action, name, key, result in rows:
+        for _, action, name, key, result, own_stamp in rows:
             if not is_turn_key(key):
                 continue
             stamp = self._stamp(name, key)
@@ -324,8 +325,7 @@ class TurnKeys:
             elif action in (SETTLE, SETTLE_IF_SAFE) and stamp is not None:
                 is_at_risk = action == SETTLE_IF_SAFE and stamp.flags & DELETES
                 if not is_at_risk or self._is_untouched(name, key, stamp):
-                    settled = stamp._replace(flags=stamp.flags & ~IS_CLEANUP | IS_SETTLED)
-                    self._keys.set_digest(name, key, settled.pack())
+                    self._settle(name, key, stamp, Stamp.parse(own_stamp) or stamp)
             elif action == RESET or (action in (RENEW, RESTART) and is_change):
                 keys = [key] if action == RESTART else self._keys.listed(name, target_in(key), "")
                 for other in list(keys):
@@ -333,6 +333,13 @@ class TurnKeys:
                 if stamp is not None:
                     mark = stamp._replace(salt=stamp.attempt + stamp.order.to_bytes(8), flags=0)
                     self._mark(name, target_in(key) + RENEWED, context.stamp + TTL_MS, mark)
+
+    def _settle(self, name: str, key: str, stored: Stamp, own: Stamp) -> None:
+        """Settle a call. A repeated outcome passes to the attempt that went on to build on it."""
+        if stored.flags & IS_UNCHANGED and self._progress(name, key, own).order > own.order:
+            stored = stored._replace(attempt=own.attempt, order=own.order)
+        settled = stored._replace(flags=stored.flags & ~IS_CLEANUP | IS_SETTLED)
+        self._keys.set_digest(name, key, settled.pack())
 
     def _mark(self, name: str, key: str, until: int, stamp: Stamp) -> None:
         self._keys.store(name, key, until, with_flags(stamp.pack(), IS_UNCHANGED), b"")

@@ -157,7 +157,8 @@ class SpentRow(NamedTuple):
     """A commit row that says what becomes of the turn key `key` of the object `name`.
 
     `result` is the turn key of the committed turn itself, if its own actor did not change. It
-    counts as a change after all if this call was one.
+    counts as a change after all if this call was one. `stamp` is the packed `Stamp` of a call to
+    settle.
     """
 
     slot: int
@@ -165,6 +166,7 @@ class SpentRow(NamedTuple):
     name: str
     key: str
     result: str
+    stamp: bytes
 
 
 class TurnKeyAnswer(NamedTuple):
