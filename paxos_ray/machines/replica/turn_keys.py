@@ -80,7 +80,6 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.operations import KEYED, MAX_TTL_MS, Operation, without_key
 from paxos_ray.machines.replica.idempotency import IdempotencyKeys, storable
 from paxos_ray.machines.replies import ERROR, OK, REPEATED, RESULT, Reply, Status
-from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.map import Map
 from paxos_ray.machines.standard.queue_items import Items
 
@@ -225,7 +224,7 @@ class TurnKeys:
         """Describe what a call overwrites: one key of a map, or else its whole object."""
         name, _, (_, _, _, method, *arguments) = operation
         machine = self._objects.get(name)
-        map_key = arguments[0] if arguments and declaration_of(method).role.is_per_key else None
+        map_key = arguments[0] if arguments and method not in _REMOVALS else None
         if not (isinstance(machine, Map) and type(map_key) is str):
             return _salt_of(self._summary(name))
         entry = machine.entry(map_key)
