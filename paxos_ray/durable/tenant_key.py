@@ -26,9 +26,10 @@ TenantKey = Annotated[str, IsTenantKey]
 
 Use it as in `def transfer(self, to: TenantKey, amount: int)`. An HTTP router with a `tenant` adds
 the same prefix to the value as to the key in the path, so `"bob"` arrives as `"acme/bob"`. The
-router strips that prefix from results, and from the models and dataclasses that a run emits. A key
-without the prefix is sent unchanged, and a warning is logged. For Python callers, type checkers and
-routers without a `tenant`, this is a plain `str`.
+router strips that prefix from results, and from the models and dataclasses that a run emits. A
+value that contains another tenant's key is not sent: the client gets a `NotJson` error or an
+`unreadable` event instead. For Python callers, type checkers and routers without a `tenant`, this
+is a plain `str`.
 
 #### Supported types
 

@@ -5,11 +5,10 @@ the prefix, a revalidated model is not prefixed twice, and shared defaults are n
 """
 
 import dataclasses
-import logging
 from collections import deque
 from collections.abc import Callable, Mapping
 from copy import copy
-from functools import cached_property, lru_cache
+from functools import cached_property
 from types import NoneType
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -19,8 +18,6 @@ from pydantic import BaseModel, TypeAdapter, ValidationError, WrapValidator
 from paxos_ray import InvalidArgument
 from paxos_ray.http.bodies import MAX_DEPTH
 from paxos_ray.http.shapes import COLLECTIONS, MARK, Shape
-
-log = logging.getLogger("paxos_ray")
 
 _SCALARS: Final = frozenset((str, int, float, bool, NoneType))
 _UNTYPED: Final = Shape()
@@ -52,19 +49,14 @@ class TenantKeys(NamedTuple):
             raise _InvalidKey(error.errors()[0]["msg"], place) from None
 
     def _remove(self, key: Any, _: _Place) -> Any:
-        if isinstance(key, str) and key and not key.startswith(self.prefix):
-            _warn_of_foreign_key(self.prefix)
-        return key.removeprefix(self.prefix) if isinstance(key, str) else key
-
-
-@lru_cache(maxsize=1024)  # once per tenant
-def _warn_of_foreign_key(prefix: str) -> None:
-    log.warning(
-        "a response contains a TenantKey without its client's prefix %r. The key was sent "
-        "unchanged, so it may reveal an actor of another tenant. If that is intended, declare "
-        "the value as str",
-        prefix,
-    )
+        if not isinstance(key, str):
+            return key
+        if "/" in key and not key.startswith(self.prefix):  # every tenant's prefix has a slash
+            raise ValueError(
+                f"a response for the tenant {self.prefix[:-1]!r} contains another tenant's "
+                "TenantKey. To reveal that key, declare the value as str"
+            )
+        return key.removeprefix(self.prefix)
 
 
 def with_integer_keys(annotation: Any) -> Any:

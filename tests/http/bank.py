@@ -196,7 +196,7 @@ class Account:
         return list(amounts)
 
     def row(self) -> list[Leg]:
-        return [{"to": context().key}, Leg("other/a")]
+        return [{"to": context().key}, Leg("shared")]
 
     @paxos_ray.workflow
     async def choose(self, first: Payee) -> tuple[Payee, str]:

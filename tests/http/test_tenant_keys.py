@@ -101,7 +101,7 @@ def test_runs_take_and_show_keys_as_the_client_knows_them(bank: Any) -> None:
     chosen, seen = web.get(f"{run}?wait_s=60").json()["result"]
     assert (chosen["toAccount"], seen) == ("bob", "bolt/ann bolt/bob")
     assert '"value": {"toAccount": "ann"' in web.get(f"{run}/events").text
-    assert [each["to"] for each in web.post("/a/row").json()] == ["a", "other/a"]
+    assert [each["to"] for each in web.post("/a/row").json()] == ["a", "shared"]
 
 
 def test_each_key_has_the_spelling_of_the_path(bank: Any, accounts: Any) -> None:
