@@ -17,6 +17,7 @@ from paxos_ray.http.actions import Action, Kind
 from paxos_ray.http.bodies import JsonRequest
 from paxos_ray.http.dependencies import DeferredResponse, OpenDependencies
 from paxos_ray.http.endpoints import KEY_LIFETIME, MAX_WAIT_S, Cancellation, Exchange, Started
+from paxos_ray.http.markers import reject_markers
 from paxos_ray.http.operations import Names, remove_title
 from paxos_ray.http.paths import escaped
 from paxos_ray.http.routes import LegacyRouteName, UnknownRoute
@@ -146,6 +147,7 @@ class Builder:
                 f"{name!r} is not a valid {noun} name: it may contain at most one * and no {{}}"
             )
         schema = adapter_of(annotation, f"the {noun} {name!r}").json_schema()
+        reject_markers(f"the value of the {noun} {name!r}", annotation)
         null = {"type": "null"}
         is_optional = schema in ({}, null) or null in schema.get("anyOf", ())
         body = self._body(annotation or type(None), None if is_optional else _REQUIRED)

@@ -82,7 +82,8 @@ def router(
         The router to include in your application.
 
     Raises:
-        InvalidArgument: An option is invalid, or `methods` names an unknown method.
+        InvalidArgument: An option is invalid, or `methods` names a method that is unknown or cannot
+            be served.
         InvalidClass: `cls` is not a valid actor class.
         UnknownObject: `group` is a handle to a group that is not deployed.
 
@@ -119,10 +120,12 @@ def router(
 
     #### Arguments and JSON
 
-    All arguments come from the body. A parameter that uses FastAPI's `Depends` or `Header` triggers
-    a warning, and an argument in the URL is rejected with 422. `count: int = Field(1, le=99)`
-    works, and a Python caller that omits `count` gets the same default. Constraints are enforced on
-    signal types as well as on parameters.
+    All arguments come from the body, and one in the URL is rejected with 422. A parameter or nested
+    field marked with FastAPI's `Depends`, `Security`, `Header`, `Cookie` or `Path` raises
+    `InvalidArgument`, because a client could set it. Call such a method from your own route.
+
+    `count: int = Field(1, le=99)` works, and a Python caller that omits `count` gets the same
+    default. Constraints are enforced on signal types as well as on parameters.
 
     As in FastAPI, send a `Decimal` as a string, and expect `null` for NaN and infinity. A body can
     be nested up to 64 levels deep, and paths must be UTF-8.

@@ -10,6 +10,7 @@ import typing
 from annotationlib import Format, get_annotations
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from enum import Enum
 from functools import cached_property, lru_cache
 from types import NoneType, UnionType
@@ -207,6 +208,29 @@ def _is_typed_dict(origin: Any) -> bool:
     return type(origin).__name__ == "_TypedDictMeta"
 
 
+def is_alias(origin: Any) -> bool:
+    """Return whether this is a type alias from `typing` or `typing_extensions`."""
+    return type(origin).__name__ == "TypeAliasType"
+
+
+def declarations_of(cls: type) -> Iterator[Any]:
+    """Yield the annotations, defaults and field objects of a class, if it has fields."""
+    if not _has_fields(cls):
+        return
+    yield from _own_hints(cls).values()
+    yield from getattr(cls, "__dataclass_fields__", {}).values()
+    yield from getattr(cls, "_field_defaults", {}).values()
+    # Pydantic merges an annotation's `FieldInfo` objects into one, which loses their classes.
+    for name, field in _pydantic_fields(cls).items():
+        yield field
+        for base in cls.__mro__:
+            if name in (written := get_annotations(base, format=Format.FORWARDREF)):
+                with suppress(InvalidArgument):  # only pydantic can resolve a local name
+                    yield resolved(written[name], base)
+                break
+    yield from getattr(cls, "__pydantic_generic_metadata__", {}).get("args", ())
+
+
 def _has_fields(origin: Any) -> bool:
     if not isinstance(origin, type):
         return False
@@ -223,8 +247,8 @@ def _types_in(annotation: Any) -> Iterator[_Type]:
     elif any(origin is each for each in _WRAPPERS):
         for member in arguments:
             yield from _types_in(member)
-    elif type(origin).__name__ == "TypeAliasType":  # from `typing` or `typing_extensions`
-        value = _resolved(origin.__value__, origin)
+    elif is_alias(origin):
+        value = resolved(origin.__value__, origin)
         yield from _types_in(_filled(value, origin.__type_params__, arguments))
     elif isinstance(origin, typing.NewType):
         yield from _types_in(origin.__supertype__)
@@ -249,7 +273,7 @@ def _filled(annotation: Any, variables: Iterable[Any], arguments: Iterable[Any])
     return annotation
 
 
-def _resolved(annotation: Any, owner: Any) -> Any:
+def resolved(annotation: Any, owner: Any) -> Any:
     """Resolve the forward references in an annotation of a class or alias."""
     holder = type("Holder", (), {"__annotations__": {"it": annotation}})
     module = getattr(sys.modules.get(owner.__module__), "__dict__", {})
@@ -277,7 +301,7 @@ def _own_hints(cls: type) -> dict[str, Any]:
         if base is not BaseModel:
             for name, hint in get_annotations(base, format=Format.FORWARDREF).items():
                 if name not in fields:  # pydantic resolves its fields, even in local classes
-                    hints[name] = _resolved(hint, base)
+                    hints[name] = resolved(hint, base)
     for base in getattr(cls, "__orig_bases__", ()):
         if isinstance(origin := get_origin(base), type):
             inherited = _hints_of(_Type(origin, get_args(base)))

@@ -2,24 +2,21 @@
 
 import inspect
 import json
-import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Annotated, Any, NotRequired, TypedDict, cast, get_type_hints
 
-from fastapi import params
 from fastapi.exceptions import RequestValidationError
 from pydantic import AliasChoices, ConfigDict, Field, PydanticUserError, TypeAdapter
 from pydantic.fields import FieldInfo
 
 from paxos_ray import InvalidArgument, InvalidClass, RateGrant
+from paxos_ray.http.markers import reject_markers
 from paxos_ray.http.problems import NotJson
 from paxos_ray.http.shapes import Shape
 from paxos_ray.http.tenant_keys import TenantKeys, is_blank
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.pickling.stripped_classes import repair_classes_in
-
-log = logging.getLogger("paxos_ray")
 
 
 class Signature:
@@ -41,7 +38,7 @@ class Signature:
             if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 raise InvalidArgument(f"{name} cannot be served: {parameter} is not passed by name")
             hint = hints.get(parameter.name, Any)
-            _warn_of_source(name, parameter, hint)
+            reject_markers(f"the parameter {parameter.name} of {name}", hint, parameter.default)
             if isinstance(parameter.default, FieldInfo):
                 hint = _with_field(hint, parameter.name, parameter.default)
             elif parameter.default is not parameter.empty:
@@ -108,22 +105,6 @@ class ResultType:
         if keys is None:
             return encoded(value, self._adapter)
         return encoded(value, self._adapter, partial(keys.removed, shape=self._shape))
-
-
-def _warn_of_source(method: str, parameter: inspect.Parameter, hint: Any) -> None:
-    """Warn about a parameter that FastAPI would normally read from outside the body.
-
-    The router reads it from the body, so a client could set it to any value.
-    """
-    for marker in (parameter.default, *getattr(hint, "__metadata__", ())):
-        if isinstance(marker, params.Depends | params.Header | params.Cookie | params.Path):
-            log.warning(
-                "the parameter %s of %s is marked with %s, but all arguments come from the body, "
-                "so a client can set it. Write a route of your own that calls the method",
-                parameter.name,
-                method,
-                type(marker).__name__,
-            )
 
 
 def _with_field(hint: Any, name: str, field: FieldInfo) -> Any:

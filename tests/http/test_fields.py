@@ -71,8 +71,8 @@ def test_a_field_may_be_required_or_have_a_factory(dial: Any) -> None:
     UUID(first.removeprefix("ab "))
 
 
-def test_the_markers_of_fastapi(caplog: Any) -> None:
-    from fastapi import Body, Cookie, Depends, Header, Path, Query
+def test_the_markers_of_fastapi() -> None:
+    from fastapi import Body, Query
 
     from paxos_ray.http.signatures import Signature, adapter_of
 
@@ -89,12 +89,6 @@ def test_the_markers_of_fastapi(caplog: Any) -> None:
         for given in ((int, marker(5, le=10)), (Annotated[int, marker(le=10)], 5)):
             with pytest.raises(ValueError, match="less than or equal to 10"):
                 adapter_of(signature_of(*given).arguments, "").validate_python({"value": 11})
-    for marker in (Depends(str), Header(), Cookie(), Path()):
-        for given in ((str, marker), (Annotated[str, marker],)):
-            caplog.clear()
-            adapter = adapter_of(signature_of(*given).arguments, "")
-            assert adapter.validate_python({"value": "a"}) == {"value": "a"}  # as in release 0.14
-            assert "all arguments come from the body" in caplog.text
 
 
 def test_the_field_of_a_signal_is_enforced(serve: Any) -> None:
