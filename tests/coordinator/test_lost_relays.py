@@ -6,8 +6,9 @@ import pytest
 from ray.exceptions import RayTaskError
 
 from paxos_ray.coordinator.health import alarms_in, health_of
-from paxos_ray.coordinator.membership import joining, launches
+from paxos_ray.coordinator.membership import joining, placement
 from paxos_ray.coordinator.relaying import quorum
+from paxos_ray.coordinator.relaying.broken_links import BrokenLinks
 from paxos_ray.core.government import Citizen
 from paxos_ray.transport.peer import Peer
 from paxos_ray.wire import calls
@@ -365,23 +366,23 @@ def test_a_broken_link_is_named_instead_of_the_replica_behind_it():
 
 
 def test_no_citizen_moves_while_the_coordinators_node_must_be_avoided(monkeypatch):
-    launch, moves = launches.Launches.launch, set()
-
-    async def record(self, missing, leaving, move):
-        if missing > 0 and move is launches.Move.OPTIONAL:
-            moves.add("early" if self._router.links.separates_relays else "after the repair")
-        return await launch(self, missing, leaving, move)
+    """A real broken link leaves all seats filled and a citizen misplaced only by chance."""
 
     async def scenario(island):
-        machines = machines_by_role(island)
-        island.block(machines["coordinator"], machines["deputy"])
-        await keeps_serving(island, ANY, seconds=38.0)
-        await repair(island, 5, ANY)
+        before = {*island.government.citizens}
+        misplaced = [*island.government.citizens][-1]
 
-    monkeypatch.setattr(launches.Launches, "launch", record)
-    for seed in (1, 2, 3):
-        play(scenario, 5, 6, seed)
-    assert moves == {"after the repair"}
+        def move(_, homes, *__):
+            return misplaced if misplaced in homes else None
+
+        monkeypatch.setattr(placement, "move", move)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(BrokenLinks, "separates_relays", True)
+            await keeps_serving(island, 0, seconds=10.0)
+            assert {*island.citizens()} == before
+        await until(lambda: misplaced not in island.government.citizens)
+
+    play(scenario, 5, 6)
 
 
 def test_a_lost_node_is_not_mistaken_for_a_broken_link():

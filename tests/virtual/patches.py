@@ -44,7 +44,8 @@ def apply(patch: pytest.MonkeyPatch, loop: ProcessLoop, seed: int) -> None:
     patch.setattr("os.urandom", random.Random(seed).randbytes)
     patch.setattr(link, "random", random.Random(seed))
     patch.setattr(ServedLine, "__hash__", loop.stable_hash())
-    patch.setattr("time.monotonic", loop.time)
+    for clock in ("monotonic", "perf_counter", "process_time", "thread_time"):
+        patch.setattr(f"time.{clock}", loop.time)
     patch.setattr("time.time", lambda: EPOCH_S + loop.time())
     patch.setattr("time.time_ns", lambda: int((EPOCH_S + loop.time()) * 1e9))
     patch.setattr(real_time, "monotonic", loop.time)
