@@ -1,4 +1,4 @@
-"""Removes credentials and cookies from HTTP client errors before they are stored.
+"""Removes credentials, cookies and request bodies from HTTP client errors before they are stored.
 
 These errors hold their request and response, and their messages contain the URL. The application
 may still use those objects, so only copies are modified. The client libraries are recognized by
@@ -16,10 +16,24 @@ from paxos_ray.machines.pickling.exception_parts import members_of, new_exceptio
 from paxos_ray.machines.pickling.user_modules import is_user_module
 from paxos_ray.machines.values.scalar_types import ATOMS
 
-_CLIENTS: Final = "httpx", "httpx2", "requests"
-_MESSAGES: Final = "Request", "PreparedRequest", "Response", "Session"
-_HEADERS: Final = "Headers", "CaseInsensitiveDict"
+_CLIENTS: Final = (
+    *("aiohttp", "multidict", "yarl"),
+    *("botocore", "httpcore", "httpcore2", "httpx", "httpx2", "requests", "urllib3"),
+    *("http.client", "urllib.error"),
+)
+_REQUESTS: Final = "Request", "PreparedRequest", "AWSPreparedRequest"
+_MESSAGES: Final = *_REQUESTS, "Response", "AWSResponse", "Session"
+_BODIES: Final = "_content", "body", "data", "files", "json"
+"""The attributes in which a request can hold its body."""
+
+_HEADERS: Final = (
+    *("Headers", "CaseInsensitiveDict", "HeadersDict", "HTTPHeaderDict", "HTTPMessage"),
+    *("CIMultiDict", "CIMultiDictProxy"),
+)
 _COOKIES: Final = "Cookies", "RequestsCookieJar"
+_DROPPED: Final = "BasicAuth", "ClientResponse", "HTTPResponse"
+"""A password, and responses that are tied to a connection and cannot be copied."""
+
 _CONTAINERS: Final = list, tuple, set, frozenset
 
 _MASK: Final = "***"
@@ -35,8 +49,10 @@ _SECRET_NAME: Final = re.compile(
 
 _USER_IN_URL: Final = re.compile(r'://[^\s/?#"]*@')
 _PARAMETER: Final = re.compile(r"""((?:^|[?&])([\w.-]{1,64})=)[^\s?&#'"<>\\]+""")
+_BODY_FIELD: Final = re.compile(r'"([\w.-]{1,64})":\s*"([^"\\]+)"|(?:^|&)([\w.-]{1,64})=([^&]+)')
+_MAX_SEARCHED_LENGTH: Final = 1 << 16
 _REFUSED_HEADER: Final = re.compile(r"""(header value:? )b?('[^'\n]*'|"[^"\n]*")""")
-_ERROR_IN_TRACEBACK: Final = re.compile(rf"\n({'|'.join(_CLIENTS)})\.[\w.]+: ")
+_ERROR_IN_TRACEBACK: Final = re.compile(rf"\n({'|'.join(map(re.escape, _CLIENTS))})\.[\w.]+: ")
 """Matches an HTTP client error in a traceback.
 
 When Ray cannot pickle an error, it forwards only the traceback.
@@ -53,7 +69,8 @@ class Redactor:
         self._error = error
         found = list(_http_values(error))
         self._is_needed = bool(found)
-        secrets = {secret for each in found for secret in _secrets_in(each)}
+        quotable = (secret for each in found for secret in _secrets_in(each))
+        secrets = {secret for secret in quotable if len(secret) >= _MIN_SECRET_LENGTH}
         self._secrets = sorted(secrets, key=lambda secret: (-len(secret), secret))
         self._copies: dict[int, Any] = {}
         self._has_changed = False
@@ -87,7 +104,9 @@ class Redactor:
         if kind is dict:
             return {key: self._copy(each) for key, each in value.items()}
         if kind in _CONTAINERS:
-            return kind(map(self._copy, value))
+            kept = [each for each in value if _client_class(each) not in _DROPPED]
+            self._has_changed |= len(kept) < len(value)
+            return kind(map(self._copy, kept))
         if id(value) in self._copies:
             return self._copies[id(value)]
         if isinstance(value, BaseException):
@@ -102,6 +121,8 @@ class Redactor:
         args = self._copy(error.args)
         duplicate = self._copies[id(error)] = new_exception(type(error), args)
         vars(duplicate).update(self._copy(vars(error)))
+        if _client_class(error) == "HTTPError":
+            vars(duplicate).pop("_closer", None)  # urllib's, which holds the response
         set_members(duplicate, {**self._copy(members_of(error)), "args": args})
         return duplicate
 
@@ -112,14 +133,27 @@ class Redactor:
         if name in _COOKIES:
             self._has_changed |= bool(value)
             return type(value)()
+        if name in _DROPPED:
+            self._has_changed = True
+            return None
         if name in _HEADERS:
-            headers = _header_items(value)
-            kept = [(key, self._copy(each)) for key, each in headers if not _is_secret(key)]
-            self._has_changed |= len(kept) < len(headers)
-            return type(value)(kept)
+            return self._copy_headers(value)
         if next(_http_values(value), None) is None:
             return value
+        if _is_named_tuple(value):
+            return value._make(map(self._copy, value))
         return self._copy_holder(value) if _attributes(value) else value
+
+    def _copy_headers(self, headers: Any) -> Any:
+        items = _header_items(headers)
+        kept = [(key, self._copy(each)) for key, each in items if not _is_secret(key)]
+        self._has_changed |= len(kept) < len(items)
+        if _client_class(headers) != "HTTPMessage":
+            return type(headers.copy())(kept)  # a proxy's copy is the mapping behind it
+        message = type(headers)()
+        for key, each in kept:
+            message[key] = each
+        return message
 
     def _copy_holder(self, value: Any) -> Any:
         """Copy a request, a response, or a user object that contains one."""
@@ -129,17 +163,27 @@ class Redactor:
         if _client_class(value) == "Response":
             vars(duplicate).pop("_cookies", None)  # an unpicklable httpx cache
         self._copies[id(value)] = duplicate
-        attributes = self._copy(_attributes(duplicate))
-        if _client_class(value):
-            if attributes.get("auth"):
-                attributes["auth"] = None
-                self._has_changed = True
-            if any(attributes.get("hooks", {}).values()):  # such as methods of `HTTPDigestAuth`
-                attributes["hooks"] = {event: [] for event in attributes["hooks"]}
-                self._has_changed = True
-        for name, each in attributes.items():
+        attributes = dict(_attributes(duplicate))
+        if name := _client_class(value):
+            self._strip(attributes, _BODIES if name in _REQUESTS else ())
+        for name, each in self._copy(attributes).items():
             object.__setattr__(duplicate, name, each)
         return duplicate
+
+    def _strip(self, attributes: dict[str, Any], bodies: Iterable[str]) -> None:
+        """Remove the secret parts from the attributes of a request, response or session."""
+        for name in ("auth", *bodies):
+            if attributes.get(name) not in (None, b""):
+                attributes[name] = b"" if name == "_content" else None
+                self._has_changed = True
+        for name in ("headers", "params", "cookies"):
+            if type(fields := attributes.get(name)) is dict:  # as the caller passed them
+                kept = [key for key in fields if name != "cookies" and not _is_secret(key)]
+                attributes[name] = {key: fields[key] for key in kept}
+                self._has_changed |= len(kept) < len(fields)
+        if any(attributes.get("hooks", {}).values()):  # such as methods of `HTTPDigestAuth`
+            attributes["hooks"] = {event: [] for event in attributes["hooks"]}
+            self._has_changed = True
 
 
 def format_redacted(error: BaseException) -> str:
@@ -147,7 +191,7 @@ def format_redacted(error: BaseException) -> str:
     return Redactor(error).text(format_error(error))
 
 
-def _is_secret(name: str | bytes) -> bool:
+def _is_secret(name: object) -> bool:
     return _SECRET_NAME.fullmatch(_decoded(name)) is not None
 
 
@@ -163,9 +207,14 @@ def _masked_parameter(found: re.Match[str]) -> str:
 def _client_class(value: object) -> str:
     """Return the name of the nearest HTTP client class in the value's MRO, or ""."""
     for cls in type(value).__mro__:
-        if str(cls.__module__).partition(".")[0] in _CLIENTS:
+        module = str(cls.__module__)
+        if module in _CLIENTS or module.partition(".")[0] in _CLIENTS:
             return cls.__name__
     return ""
+
+
+def _is_named_tuple(value: object) -> bool:
+    return isinstance(value, tuple) and hasattr(value, "_make")
 
 
 def _header_items(headers: Any) -> list[tuple[Any, Any]]:
@@ -173,20 +222,24 @@ def _header_items(headers: Any) -> list[tuple[Any, Any]]:
 
 
 def _secrets_in(value: object) -> Iterator[str]:
-    """Yield the credentials in the value, if it is a collection of headers."""
-    if _client_class(value) not in _HEADERS:
-        return
-    for name, content in _header_items(value):
+    """Yield the credentials in a collection of headers, or in a request's JSON or form body."""
+    kind = _client_class(value)
+    for name, content in _header_items(value) if kind in _HEADERS else ():
         if _is_secret(name):
             text = _decoded(content).strip()
             match _decoded(name).lower():
                 case "cookie":
-                    secrets = text.split("; ")
+                    yield from text.split("; ")
                 case "set-cookie":
-                    secrets = [text, text.partition(";")[0]]
+                    yield from (text, text.partition(";")[0])
                 case _:
-                    secrets = text.split(maxsplit=1)[-1:]  # without a scheme such as Bearer
-            yield from (each for each in secrets if len(each) >= _MIN_SECRET_LENGTH)
+                    yield from text.split(maxsplit=1)[-1:]  # without a scheme such as Bearer
+    for body in map(_attributes(value).get, _BODIES) if kind in _REQUESTS else ():
+        if isinstance(body, str | bytes):
+            for found in _BODY_FIELD.finditer(_decoded(body[:_MAX_SEARCHED_LENGTH])):
+                name, text = filter(None, found.groups())
+                if _is_secret(name):
+                    yield text
 
 
 def _http_values(root: object) -> Iterator[object]:
@@ -211,7 +264,9 @@ def _parts(value: Any) -> Iterable[object]:
         return value.args, vars(value), members_of(value), value.__cause__, value.__context__
     if type(value) is dict:
         return value.values()
-    return value if type(value) in _CONTAINERS else _attributes(value).values()
+    if type(value) in _CONTAINERS or _is_named_tuple(value):
+        return iter(value)
+    return _attributes(value).values()
 
 
 def _attributes(value: Any) -> Mapping[str, Any]:
