@@ -98,6 +98,21 @@ def fail_while_holding() -> None:
         shared_probe().finished.set()
 
 
+def report_cost() -> None:
+    try:
+        tokens = context().island.rate_limiter("llm")
+        grant = tokens.acquire(2)
+        pause()
+        grant.settle(7)
+        tokens.pause(30)
+        try:
+            tokens.acquire(0)
+        except ActorErased:
+            shared_probe().rejected.append("acquire")
+    finally:
+        shared_probe().finished.set()
+
+
 class Shopper(Customer):
     def write_from_method(self) -> None:
         with context().island.lock("door"):
@@ -106,7 +121,7 @@ class Shopper(Customer):
     @workflow
     async def work(self, function: str, **options: Any) -> None:
         steps = {"plain": write_late, "async": write_when_cancelled, "hold": fail_while_holding}
-        await step.options(limit="one", **options)(steps[function])
+        await step.options(limit="one", **options)({**steps, "cost": report_cost}[function])
 
 
 @pytest.fixture
@@ -254,3 +269,15 @@ def test_the_thread_of_a_plain_method_is_fenced(
     assert logged == set()
     assert probe.rejected == probe.writes
     assert paxos_island.lock("door").acquire(timeout_s=SOON_S)
+
+
+def test_the_step_still_reports_its_cost_and_pauses_a_rate_limiter(
+    paxos_island: Any, shoppers: Any, probe: Probe
+) -> None:
+    tokens = paxos_island.rate_limiter("llm", 10, period_s=3_600)
+    start(shoppers, "cost")
+    shoppers.erase("ann")
+    finish(shoppers)
+    assert tokens.usage() == [("", 7, 0)]
+    assert [key for key, _ in tokens.pauses()] == [None]
+    assert probe.rejected == ["acquire"]

@@ -205,10 +205,6 @@ class BySession:
         """
         return sorted(islice(self._owned.get(session, ()), ending_limit(context)))
 
-    def of(self, session: tuple[int, ...]) -> Iterable[Any]:
-        """Return the session's keys, in an order that may differ between replicas."""
-        return self._owned.get(session, ())
-
     def __contains__(self, session: tuple[int, ...]) -> bool:
         return session in self._owned
 

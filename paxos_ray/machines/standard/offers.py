@@ -5,7 +5,8 @@ costs only its place: it asks again, and receives a higher number. When an offer
 session's other unclaimed requests in the object end too, so a dead process causes one delay.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.paging.paged_map import Pages
@@ -17,24 +18,30 @@ PASSED: Final = "passed"
 
 class _Terms(NamedTuple):
     claim_ms: int
+    group: Hashable
     lapses: int | None  # the stamp, once there is an offer
 
 
 class Offers:
-    """The unclaimed requests of one object that may be passed over."""
+    """The unclaimed requests of one object that may be passed over.
 
-    __slots__ = ("_by_time", "_terms")
+    The requests of a *group*, which is usually a session, lapse together.
+    """
+
+    __slots__ = ("_by_group", "_by_time", "_terms")
 
     def __init__(self) -> None:
         self._terms: dict[int, _Terms] = {}  # by ticket, in order
         self._by_time: Pages[tuple[int, int], None] = Pages()  # (stamp, ticket)
+        self._by_group: dict[Hashable, dict[int, None]] = {}  # tickets, in order
 
     def __bool__(self) -> bool:
         return bool(self._terms)
 
-    def expect(self, ticket: int, claim_ms: int) -> None:
+    def expect(self, ticket: int, claim_ms: int, group: Hashable) -> None:
         """Record that a waiting request will claim its offer within this time."""
-        self._terms[ticket] = _Terms(claim_ms, None)
+        self._terms[ticket] = _Terms(claim_ms, group, None)
+        self._by_group.setdefault(group, {})[ticket] = None
 
     def make(self, ticket: int, stamp: int) -> None:
         """Start the time for a request's claim, if it opted in."""
@@ -47,27 +54,27 @@ class Offers:
             return None
         if terms.lapses is not None:
             del self._by_time[terms.lapses, ticket]
+        del self._by_group[terms.group][ticket]
+        if not self._by_group[terms.group]:
+            del self._by_group[terms.group]
         return terms.claim_ms
 
-    def give_up(self, numbers: Iterable[int], stamp: int) -> None:
-        """Let the unclaimed requests among one session's numbers lapse now."""
-        if (ticket := min((n for n in numbers if n in self._terms), default=None)) is not None:
-            self._lapse_at(ticket, stamp)
+    def give_up(self, group: Hashable, stamp: int) -> None:
+        """Let a group's requests lapse now."""
+        if group in self._by_group:
+            self._lapse_at(next(iter(self._by_group[group])), stamp)
 
     def due(self) -> int | None:
         """Return the stamp at which the next offer lapses, or None."""
         return self._by_time.first()[0][0] if self._by_time else None
 
-    def take_lapsed(self, stamp: int, siblings: Callable[[int], Iterable[int]]) -> list[int]:
-        """Forget and return the requests to pass over now.
-
-        `siblings` returns all numbers of a ticket's session. Work that does not fit in one entry
-        stays due.
-        """
+    def take_lapsed(self, stamp: int) -> list[int]:
+        """Forget and return the requests to pass over now. Any excess for one entry stays due."""
         passed: list[int] = []
         while (due := self.due()) is not None and due <= stamp:
             (_, lapsed), _ = self._by_time.first()
-            for ticket in sorted(number for number in siblings(lapsed) if number in self._terms):
+            tickets = self._by_group[self._terms[lapsed].group]
+            for ticket in list(islice(tickets, MAX_ENDED_PER_ENTRY + 1)):
                 if len(passed) == MAX_ENDED_PER_ENTRY:
                     self._lapse_at(ticket, stamp)
                     return passed
@@ -77,13 +84,12 @@ class Offers:
 
     def snapshot(self) -> dict[int, tuple[int, int | None]]:
         """Return each ticket's time for a claim, and the stamp at which its offer lapses."""
-        return {ticket: (claim_ms, lapses) for ticket, (claim_ms, lapses) in self._terms.items()}
+        return {ticket: (terms.claim_ms, terms.lapses) for ticket, terms in self._terms.items()}
 
-    def load(self, snapshot: Any, exists: Callable[[int], bool]) -> None:
+    def load(self, snapshot: Any, group_of: Callable[[int], Hashable]) -> None:
         """Populate a new object. A malformed snapshot may raise any exception."""
         for ticket, (claim_ms, lapses) in snapshot.items():
-            assert exists(ticket)
-            self.expect(ticket, natural(claim_ms))
+            self.expect(ticket, natural(claim_ms), group_of(ticket))
             if lapses is not None:
                 self._lapse_at(ticket, natural(lapses))
 

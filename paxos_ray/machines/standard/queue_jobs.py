@@ -1,6 +1,6 @@
 """Job features for queue items: delays, attempts, dead letters and removal."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -259,7 +259,8 @@ class Jobs[V = Any](Items[V]):
         taken, number, item = self.claim(context, lease_ms)
         if not taken and number is not None:
             # Otherwise, a short lease would end each of a dead session's requests separately.
-            self._offers.expect(number, min(claim_ms, whole_ms(lease_ms) or claim_ms))
+            claim_ms = min(claim_ms, whole_ms(lease_ms) or claim_ms)
+            self._offers.expect(number, claim_ms, self._session_of(number))
         return taken, number, item
 
     @since(Feature.LAPSING_OFFERS)
@@ -275,14 +276,13 @@ class Jobs[V = Any](Items[V]):
 
     def tick(self, context: Context) -> None:
         """Pass over the waiters whose offers have lapsed. See `Items.tick`."""
-        for ticket in self._offers.take_lapsed(context.stamp, self._siblings):
+        for ticket in self._offers.take_lapsed(context.stamp):
             self._last_passed = self._last
             self.end(context, ticket, PASSED)
         super().tick(context)
 
-    def _siblings(self, delivery: int) -> Iterable[int]:
-        session, *_ = self.held.get(delivery) or self.waiting[delivery]
-        return self._owned.of(session)
+    def _session_of(self, delivery: int) -> tuple[int, ...]:
+        return tuple((self.held.get(delivery) or self.waiting[delivery])[0])
 
     def _deliver(
         self, number: int, session: tuple[int, ...], lease_ms: int | None, stamp: int
@@ -399,7 +399,8 @@ class Jobs[V = Any](Items[V]):
         for number in snapshot.get("unconfirmed", ()):
             assert natural(number) in self.held or number in self.waiting
             self._unconfirmed[number] = None
-        self._offers.load(snapshot.get("offers", {}), self._unconfirmed.__contains__)
+        assert snapshot.get("offers", {}).keys() <= self._unconfirmed.keys()
+        self._offers.load(snapshot.get("offers", {}), self._session_of)
         self._last_passed = natural(snapshot.get("passed", 0))
 
     # -- internals ----------------------------------------------------------------------------

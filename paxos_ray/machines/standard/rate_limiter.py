@@ -85,6 +85,9 @@ CLAIMED: Final = "claimed"
 _KEYS_WHEN_FULL: Final = 1_000
 """A full island accepts no new key beyond this many. Part of `Feature.SEVERAL_QUOTAS`."""
 
+_FEEDBACK: Final = replace(roles.MANAGE, is_cleanup=True)
+"""Reports what an API has said. Other callers depend on it, even if the actor was erased."""
+
 _UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -250,7 +253,7 @@ class RateLimiter(Standard):
         if is_granted:
             self._await_report(context, ticket, claim_ms)
         else:
-            self._offers.expect(ticket, claim_ms)
+            self._offers.expect(ticket, claim_ms, self._session_of(ticket))
         return is_granted, ticket, receipt
 
     @change(roles.MANAGE, amount=AMOUNT, key=KEY)
@@ -313,7 +316,7 @@ class RateLimiter(Standard):
         return CANCELLED
 
     @since_level(Feature.SEVERAL_QUOTAS)
-    @change(roles.MANAGE, receipt=RECEIPT, used=AMOUNT)
+    @change(_FEEDBACK, receipt=RECEIPT, used=AMOUNT)
     def settle(self, context: Context, receipt: Fields, used: Amount) -> None:
         """Refund or charge the difference between a grant and what was `used`, at most once.
 
@@ -344,7 +347,7 @@ class RateLimiter(Standard):
         self._serve(context, key)
 
     @since_level(Feature.SEVERAL_QUOTAS)
-    @change(roles.MANAGE, duration_s=PAUSE, key=OPTIONAL_KEY)
+    @change(_FEEDBACK, duration_s=PAUSE, key=OPTIONAL_KEY)
     def pause(self, context: Context, duration_s: Duration, key: Key | None = None) -> None:
         """Stop granting requests from all processes, for example after a `Retry-After` header.
 
@@ -496,11 +499,10 @@ class RateLimiter(Standard):
 
     def tick(self, context: Context) -> None:
         """End lapsed offers, old uses and pauses, and serve their keys."""
-        # Each claim has its own time, since its caller may receive the grant until then.
-        for ticket in self._claims.take_lapsed(context.stamp, lambda ticket: (ticket,)):
-            self._offers.give_up(self._siblings(ticket), context.stamp)
+        for ticket in self._claims.take_lapsed(context.stamp):
+            self._offers.give_up(self._session_of(ticket), context.stamp)
             self._use(context, ticket)
-        passed = self._offers.take_lapsed(context.stamp, self._siblings)
+        passed = self._offers.take_lapsed(context.stamp)
         for key in dict.fromkeys([self._end(context, ticket, PASSED).key for ticket in passed]):
             self._serve(context, key)
         now_ms = self._clock.time_at(context.stamp)
@@ -546,8 +548,9 @@ class RateLimiter(Standard):
             assert stage in (WAITING, OFFERED, CLAIMED)
             assert all(natural(each) for _, each in request.amounts)
             self._add(ticket, request)
-        self._offers.load(later.get("offers", {}), self._requests.__contains__)
-        self._claims.load(later.get("claims", {}), self._requests.__contains__)
+        self._offers.load(later.get("offers", {}), self._session_of)
+        assert all(ticket in self._requests for ticket in later.get("claims", ()))
+        self._claims.load(later.get("claims", {}), lambda ticket: ticket)
         if "pauses" in later:
             self._pauses.load(*later["pauses"])
         if "settled" in later:
@@ -647,11 +650,12 @@ class RateLimiter(Standard):
                 self._end(context, ticket, CANCELLED)
 
     def _await_report(self, context: Context, ticket: int, claim_ms: int) -> None:
-        self._claims.expect(ticket, claim_ms)
+        # Each claim has its own time, since its caller may receive the grant until then.
+        self._claims.expect(ticket, claim_ms, group=ticket)
         self._claims.make(ticket, context.stamp)
 
-    def _siblings(self, ticket: int) -> Iterable[int]:
-        return self._owned.of(self._request(ticket).session)
+    def _session_of(self, ticket: int) -> tuple[int, ...]:
+        return self._request(ticket).session
 
     def _waiting_for(self, key: str) -> Iterator[int]:
         return (ticket for (_, ticket), _ in self._queues.items((key, 0), (key, maxsize)))

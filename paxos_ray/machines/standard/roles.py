@@ -75,8 +75,8 @@ class Role:
         is_key_optional: Whether the call counts toward a step's separate limit of keys for queues.
             In a run with a journal version below 5, only such calls can continue past their limit.
         is_per_key: Whether the call changes only the key that is its first argument.
-        is_cleanup: Whether the call stores none of the caller's data, and may be needed to free
-            something. A method or step can still make it after its actor was erased.
+        is_cleanup: Whether the call stores none of the caller's data, and other callers may depend
+            on it. A method or step can still make it after its actor was erased.
         holds_if: Returns whether a call leaves something that belongs to the session. By default,
             only requests do.
         holds_key: Whether what such a call leaves is the key that is its first argument.

@@ -1,5 +1,7 @@
 """A waiter that does not claim its offer is passed over, on a log whose stamps the tests choose."""
 
+import sys
+
 import pytest
 
 from paxos_ray.machines import LEVEL, encode_close, encode_pass, encode_raise, value_of
@@ -155,3 +157,32 @@ def test_each_claim_has_its_own_time_and_a_repeated_claim_restarts_it(log):
     assert caller.states_at(CLAIM_MS + 99, *tickets) == "gone granted"
     assert caller.states_at(CLAIM_MS + 100, *tickets) == "gone gone"
     assert caller.replica.query("x", "rate_limiter.usage", ()) == [("", 2, 0)]
+
+
+def test_the_work_of_a_lapse_does_not_grow_with_the_session_s_other_requests(log):
+    log.append(encode_raise(LEVEL, ()))
+    dead, live = Caller(log, "rate_limiter"), Caller(log, "rate_limiter")
+
+    def lines_to_lapse(count, stamp):
+        live.change("resize", count, 3_600)
+        live.log.append(encode_pass(), stamp)
+        for _ in range(count):
+            assert dead.change("await_offer", CLAIM_MS, 1, count)[0]
+        assert not live.change("await_offer", CLAIM_MS, 1, count)[0]
+        lines = 0
+
+        def trace(*_):
+            nonlocal lines
+            lines += 1
+            return trace
+
+        before = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            live.log.append(encode_pass(), stamp + CLAIM_MS)
+        finally:
+            sys.settrace(before)
+        assert live.replica.due() > stamp + 2 * CLAIM_MS
+        return lines
+
+    assert lines_to_lapse(100, 0) * 6 > lines_to_lapse(500, 1_000)
