@@ -1,6 +1,5 @@
 """The handle for replicated rate limiters. `machines.standard.rate_limiter` has the rules."""
 
-from contextlib import suppress
 from inspect import getattr_static
 from math import inf
 from typing import Any, NamedTuple
@@ -8,17 +7,12 @@ from typing import Any, NamedTuple
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
 from paxos_ray.client.outages import timed_out
-from paxos_ray.handles.acquisition import (
-    PASSED_OVER,
-    GrantingHandle,
-    Request,
-    RequestSpec,
-    RequestStatus,
-    obtain,
-)
+from paxos_ray.handles import acquisition
+from paxos_ray.handles.acquisition import GrantingHandle
+from paxos_ray.handles.rate_claims import Claim
 from paxos_ray.handles.rate_values import plain_arguments
-from paxos_ray.handles.standard import ChangeMethod, QueryMethod, StandardCall
-from paxos_ray.handles.steps import NotSent, Steps, answer_to, ask, has_time, send, wait, wait_async
+from paxos_ray.handles.standard import ChangeMethod, QueryMethod
+from paxos_ray.handles.steps import NotSent, Steps, ask, has_time, send, wait, wait_async
 from paxos_ray.machines.errors import NotHeld
 from paxos_ray.machines.standard.rate_arguments import (
     Amount,
@@ -28,7 +22,8 @@ from paxos_ray.machines.standard.rate_arguments import (
 from paxos_ray.machines.standard.rate_limiter import RateLimiter as Machine
 from paxos_ray.machines.standard.rate_receipts import Receipt
 from paxos_ray.machines.values.checks import Duration
-from paxos_ray.wire.errors import IslandError, OutcomeUnknown, TimedOut, UpgradeNeeded
+from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import OutcomeUnknown, TimedOut, UpgradeNeeded
 
 
 class Rate(NamedTuple):
@@ -76,10 +71,10 @@ class RateLimiter(GrantingHandle):
 
     #### When a period begins
 
-    A grant counts until one period after `acquire` returns, even if a failover delayed its
-    response. The limiter cannot see delays after that, so call it just before each request. If the
-    process dies as it receives a grant, the period begins three seconds later, or after the next
-    start if it embeds the island.
+    A grant counts until one period after `acquire` returns, even if a failover or a busy event
+    loop delayed that. The limiter cannot see later delays, so call it just before each request. If
+    the process dies as it receives a grant, the period begins three seconds later, or after the
+    next start if it embeds the island.
 
     A grant may count for up to 2% longer, plus 1 ms, because grants that are close together are
     counted as a batch. Downtime and clock changes are handled as for a `Limit`, and a restored
@@ -87,9 +82,10 @@ class RateLimiter(GrantingHandle):
 
     #### Waiters that die
 
-    A request that is still waiting when its process dies uses no quota. If it does not claim its
-    grant within three seconds, it is passed over, along with that process's other requests. A
-    process that was merely slow asks again, from the back of the wait queue.
+    A request that is still waiting when its process dies uses no quota. If the process does not
+    claim its grant within three seconds, all of its requests are passed over. The client claims
+    grants in the background, so a blocked event loop or a full backlog costs nothing. A process
+    that was paused or cut off asks again, from the back of the wait queue.
     """
 
     __slots__ = ()
@@ -112,8 +108,6 @@ class RateLimiter(GrantingHandle):
     _ask = _TakesPeriod(Machine.acquire)
     _await_offer = _AwaitsOffer(Machine.await_offer)
     _estimate = _TakesPeriod(Machine.estimate)
-    _collect = ChangeMethod(Machine.collect)
-    _report = ChangeMethod(Machine.report)
     _settle = _TakesPeriod(Machine.settle)
 
     def acquire(
@@ -165,13 +159,35 @@ class RateLimiter(GrantingHandle):
         return RateGrant(*parts)
 
     def _acquire(self, amount: Amount, key: Key) -> Steps[RateGrant]:
+        deadline: Deadline = yield None
+        claim_ms, is_retry = acquisition.CLAIM_MS, False
         while True:
-            try:
-                _, receipt = yield from obtain(_QuotaSpec(self, amount, key))
-            except NotHeld:
-                continue  # the limiter was resized or retired, and a new request will say which
+            sent_at, may_wait = real_time.monotonic(), not deadline.expired
+            # On a test island, time would pass faster than a waiter can claim its offer.
+            if may_wait and self.client.link.has_real_time:
+                claim_s = claim_ms / 1000
+                request = yield from send(self._await_offer, claim_ms, amount, key)
             else:
-                return RateGrant(self, receipt or None)  # `state` returns 0 instead
+                claim_s = inf
+                request = yield from send(self._ask, amount, key, may_wait)
+            claim = Claim(self.client, self.name, request, sent_at, claim_s, deadline)
+            if (receipt := (yield from claim.receive())) is not None:
+                return RateGrant(self, receipt)
+            # Even without time left, retry once if the request was lost and never had to wait.
+            had_to_wait = request.error is None and not request.result()[0]
+            if deadline.expired and (had_to_wait or is_retry):
+                delay_ms = request.result()[2] if had_to_wait else None
+                raise (yield from self._timeout_error(amount, key, delay_ms))
+            claim_ms *= 2  # a slow connection or a paused process needs more time
+            is_retry = True
+
+    def _timeout_error(self, amount: Amount, key: Key, delay_ms: int | None) -> Steps[TimedOut]:
+        if delay_ms is None:
+            delay_ms = yield from ask(self._estimate, amount, key)
+        delay_s = delay_ms / 1000
+        error = timed_out(f"{self!r}: not granted in time; retry in {delay_s:,.12g} s")
+        error.retry_after_s = delay_s
+        return error
 
 
 class RateGrant:
@@ -259,76 +275,3 @@ class _GrantLoader:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return getattr_static, (RateLimiter, "_load_grant", {}.get)
-
-
-class _QuotaSpec(RequestSpec[None]):
-    """A request for quota. A grant is reported instead of released."""
-
-    has_offers = True
-
-    def __init__(self, limiter: RateLimiter, amount: Amount, key: Key) -> None:
-        request = limiter._ask  # noqa: SLF001 - these calls are private only to users
-        super().__init__(limiter, request, lambda wait: (amount, key, wait), None)
-        self._await_offer = limiter._await_offer  # noqa: SLF001
-        self._collect = limiter._collect  # noqa: SLF001
-        self._estimate = limiter._estimate  # noqa: SLF001
-        self._report = limiter._report  # noqa: SLF001
-        self._amount = amount
-        self._key = key
-        self._sent_at = 0.0
-        self._claim_s = inf  # how long after `_sent_at` the island starts the period by itself
-
-    @property
-    def undo(self) -> StandardCall[Any, Any]:
-        cancel: StandardCall[Any, Any] = self.handle.cancel
-        return cancel
-
-    def calls(self) -> tuple[StandardCall[Any, Any], StandardCall[Any, Any]]:
-        self._sent_at, self._claim_s = real_time.monotonic(), inf
-        return self.ask, self._collect
-
-    def note_confirmation(self) -> None:
-        self._sent_at = real_time.monotonic()
-
-    def lapsing_request(self, claim_ms: int) -> Request:
-        self._claim_s = claim_ms / 1000
-        return Request(self._await_offer, (claim_ms, self._amount, self._key), self._collect)
-
-    def status_when_gone(self, cancel_result: str) -> RequestStatus:
-        return PASSED_OVER  # or the limiter was resized, in which case a new request will say so
-
-    def accept(self, answer: tuple[Any, ...], status: RequestStatus) -> Steps[RequestStatus | None]:
-        ticket = answer[1]
-        # The period also begins when the session ends or the claim lapses, so a grant must not be
-        # used after that.
-        while self._may_have_expired() or type(status.payload) is not tuple:
-            self._sent_at = real_time.monotonic()
-            try:
-                result = yield from ask(self._collect, ticket)
-            except OutcomeUnknown:
-                return None
-            if isinstance(result, tuple):
-                status = status._replace(payload=result)
-            elif result != self.granted_word:
-                return None
-        report = yield from send(self._report, ticket)
-        # Waiting for the response would make the grant late again, unless time stands still. A test
-        # that advances its island next expects the period to have begun.
-        if not self.handle.client.link.has_real_time:
-            with suppress(IslandError):  # the caller has its grant regardless
-                yield from answer_to(report)
-        return status
-
-    def timeout_error(self, answer: tuple[Any, ...]) -> Steps[TimedOut]:
-        _, _, delay_ms = answer or (False, None, None)
-        if delay_ms is None:
-            delay_ms = yield from ask(self._estimate, self._amount, self._key)
-        delay_s = delay_ms / 1000
-        error = timed_out(f"{self.handle!r}: not granted in time; retry in {delay_s:,.12g} s")
-        error.retry_after_s = delay_s
-        return error
-
-    def _may_have_expired(self) -> bool:
-        session = self.handle.client.session
-        limit_s = 0.0 if session is None else min(session.lifetime_s, self._claim_s)
-        return real_time.monotonic() - self._sent_at >= limit_s

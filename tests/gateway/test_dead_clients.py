@@ -76,8 +76,8 @@ def test_a_limiter_serves_those_behind_a_client_that_died_before_its_report(serv
         served,
         """
         import os, signal
-        from paxos_ray.handles.rate_limiter import _QuotaSpec
-        _QuotaSpec.accept = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+        from paxos_ray.handles.rate_claims import Claim
+        Claim._report = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
         island.rate_limiter("claimed").acquire(5)
         """,
     )

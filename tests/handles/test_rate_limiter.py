@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
-from types import MappingProxyType, SimpleNamespace
+from types import MappingProxyType
 from typing import Any
 from uuid import UUID
 
@@ -16,9 +16,6 @@ import pytest
 
 import paxos_ray
 from paxos_ray import ConfiguredOtherwise, InvalidArguments, Rate, RateLimiter, TimedOut, testing
-from paxos_ray.core.position import Position
-from paxos_ray.transport import object_refs
-from tests.handles.scripted_island import Island
 from tests.support.soon import SOON_S, until, until_async
 
 PERIOD_MS = 60_001
@@ -180,24 +177,21 @@ def test_a_waiter_whose_session_ends_asks_again(island: Any, tokens: Any, thread
     assert tokens.available() == 6
 
 
-def test_a_grant_that_arrives_after_its_session_ended_is_not_used() -> None:
-    class Slow(Island):
-        link = SimpleNamespace(references=object_refs, has_real_time=True)
+def test_a_grant_that_arrives_after_its_session_ended_is_refunded(island: Any, tokens: Any) -> None:
+    other = island.another_client()
 
-        def write(self, operation: Any, *arguments: Any) -> Any:
-            # Only the first response takes longer than the session's lifetime.
-            lifetime_s = SOON_S if self.called else 0.0
-            self.session = SimpleNamespace(name=Position(1, 0), lifetime_s=lifetime_s)
-            return super().write(operation, *arguments)
+    async def main() -> None:
+        task = asyncio.create_task(other.rate_limiter("llm").acquire_async(10))
+        await asyncio.sleep(0)
+        until(tokens.usage)
+        other.end_session()
+        with pytest.raises(paxos_ray.OutcomeUnknown):  # the client learns of it
+            other.counter("calls").increment()
+        grant = await asyncio.wait_for(task, SOON_S)
+        assert grant._receipt[0] == 2
 
-    island: Any = Slow(
-        ("await_offer", (True, 1, ())),
-        ("collect", "gone"),
-        ("await_offer", (True, 2, ())),
-        ("report", None),  # never answered
-    )
-    RateLimiter(island, "x").acquire()
-    assert island.called[-1] == ("report", (2,))
+    asyncio.run(main())
+    assert tokens.usage() == [("", 10, 0)]
 
 
 class Translator:
