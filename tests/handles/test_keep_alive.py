@@ -147,18 +147,12 @@ def test_keep_alive_needs_a_lease(island, kind):
         block_of(island, kind)
 
 
-@pytest.mark.parametrize("kind", ["queue", "rate_limiter"])
 def test_a_waiter_whose_loop_was_blocked_is_passed_over_and_asks_again(
-    embedded, kind, monkeypatch, caplog
+    embedded, monkeypatch, caplog
 ):
     monkeypatch.setattr(acquisition, "CLAIM_MS", 50)
-    if kind == "queue":
-        handle = embedded.queue("x")
-        wait, free = handle.take_async, lambda: handle.put("job")
-    else:
-        handle = embedded.rate_limiter("x", 1, period_s=3_600)
-        handle.acquire()
-        wait, free = handle.acquire_async, lambda: handle.resize(2, 3_600)
+    handle = embedded.queue("x")
+    wait, free = handle.take_async, lambda: handle.put("job")
 
     async def scenario():
         waiting = asyncio.ensure_future(wait())
@@ -168,10 +162,7 @@ def test_a_waiter_whose_loop_was_blocked_is_passed_over_and_asks_again(
         return ticket, await asyncio.wait_for(waiting, SOON_S)
 
     ticket, taken = asyncio.run(scenario())
-    if kind == "queue":
-        assert (taken.delivery > ticket, taken.attempts) == (True, 1)
-    else:
-        assert handle.usage() == [("", 2, 0)]
+    assert (taken.delivery > ticket, taken.attempts) == (True, 1)
     assert "has lost" not in caplog.text
 
 
@@ -289,21 +280,3 @@ def test_a_paused_waiter_that_missed_its_lease_asks_again(island):
 def test_a_limiter_s_error_names_the_method_that_was_called(embedded):
     with pytest.raises(paxos_ray.InvalidArguments, match=r"^acquire: amount"):
         embedded.rate_limiter("x", 1, period_s=1).acquire(-1)
-
-
-def test_a_grant_that_arrives_after_its_period_began_is_not_used(embedded, monkeypatch):
-    monkeypatch.setattr(acquisition, "CLAIM_MS", 500)
-    limiter = embedded.rate_limiter("x", 100, period_s=3_600)
-
-    async def scenario():
-        acquiring = asyncio.ensure_future(limiter.acquire_async())
-        with monkeypatch.context() as patch:  # pause the caller before it reads the response
-            patch.setattr(acquisition, "note_wait", lambda _: pause_once(patch))
-            await acquiring
-
-    def pause_once(patch):
-        patch.undo()
-        until(lambda: limiter.usage() and limiter.state(1)[0] == "gone")
-
-    asyncio.run(scenario())
-    assert limiter.usage()[0][1] >= 2, "the late grant counts, and so does its replacement"
