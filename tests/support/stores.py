@@ -124,7 +124,12 @@ def _disconnect(connection: socket.socket) -> None:
 def _client_environment(protocol: str, address: str, folder: Path) -> dict[str, str]:
     """Variables that direct clients to this server and keep them from seeking other credentials."""
     if protocol == "sftp":
-        return {"FSSPEC_SFTP": json.dumps({"allow_agent": False, "look_for_keys": False})}
+        known_hosts = folder / "known_hosts"
+        name = f"[{_HOST}]:{address.rpartition(':')[2]}"
+        keys = (path.read_text().strip() for path in folder.rglob("id_*.pub"))
+        known_hosts.write_text("".join(f"{name} {key}\n" for key in keys))
+        options = {"allow_agent": False, "look_for_keys": False}
+        return {"FSSPEC_SFTP": json.dumps(options | {"known_hosts": str(known_hosts)})}
     if protocol == "webdav":
         options = {"base_url": f"http://{_USER}:{_PASSWORD}@{address}", "trust_env": False}
         return {"FSSPEC_WEBDAV": json.dumps(options | {"timeout": SOON_S})}

@@ -170,16 +170,21 @@ def resolve(url: str) -> tuple[Any, str]:
 
 def _options_by_scheme(url: str) -> dict[str, Any]:
     """Return the options for each link of a URL such as `simplecache::sftp://host/file`."""
+    from fsspec.config import apply_config
     from fsspec.core import get_filesystem_class
 
     options = {}
     for link in url.split("::"):
         scheme = link.partition("://")[0]
-        # Other packages can take over these schemes, and have other options.
-        if scheme in ("sftp", "ssh") and get_filesystem_class(scheme).__name__ == "SFTPFileSystem":
+        if scheme not in ("sftp", "ssh"):
+            continue
+        cls = get_filesystem_class(scheme)  # other packages can take over these schemes
+        if cls.__name__ == "SFTPFileSystem":
             from paxos_ray.storage.remote.host_keys import checking_options
 
             options[scheme] = checking_options(link)
+        elif cls.__name__ == "SSHFileSystem" and "known_hosts" not in apply_config(cls, {}):
+            options[scheme] = {"known_hosts": ()}  # asyncssh's default check, which sshfs disables
     return options
 
 
