@@ -21,8 +21,13 @@ class IslandId(NamedTuple):
     name: str
     location: str = ""
 
+    @property
+    def place(self) -> str:
+        """The location for messages, without a URL's `?ca=`, which may hold a misplaced secret."""
+        return self.location.partition("?ca=")[0]
+
     def __str__(self) -> str:
-        return f"{self.name!r} in {self.location}" if self.location else repr(self.name)
+        return f"{self.name!r} in {self.place}" if self.location else repr(self.name)
 
 
 class IslandClient:

@@ -61,14 +61,6 @@ def file_version(path: str | os.PathLike[str]) -> tuple[int, ...] | None:
     return version if stat.S_ISREG(file.st_mode) else None
 
 
-def _without_secret(path: str) -> str:
-    """Cut a path after its first part that is not a directory, because a secret may follow."""
-    shown = path
-    while (parent := os.path.dirname(shown)) and not os.path.isdir(parent):
-        shown = parent
-    return path if shown == path else f"{shown}/…"
-
-
 class Trust:
     """The authorities that a gateway's client trusts: those in a file, or else the system's."""
 
@@ -89,9 +81,9 @@ class Trust:
                 self._version = version
             except OSError as error:
                 if self._context is None:
-                    path = _without_secret(self._authority)
-                    raise InvalidArgument(
-                        f"the certificates in {path} cannot be read: {error.strerror}"
+                    raise InvalidArgument(  # without the path, which may be a misplaced secret
+                        f"the certificates after ?ca= cannot be read: {error.strerror}. Name a PEM "
+                        "file there, and pass the secret separately"
                     ) from None
         return self._context
 

@@ -110,7 +110,7 @@ class GatewayProxy(AttachedProxy):
             limit_s = min(GREETING_TIMEOUT_S, outage_timeouts_s.get(self._target, inf))
             if not self._is_greeted.wait(limit_s):
                 self._is_greeted.set()
-                log.warning(_NO_GREETING, self._target.location)
+                log.warning(_NO_GREETING, self.client.island_id.place)
         patience = self._patience  # read first, because a greeting may arrive at any moment
         may_respond = is_unknown and self.running and patience and not patience.expired
         return self._shows(own) or (None if may_respond else False)

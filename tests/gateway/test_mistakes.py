@@ -1,14 +1,17 @@
 """Each mistake in an address, a secret or a certificate gets its own error."""
 
+import asyncio
 import socket
 import threading
 import time
 from contextlib import contextmanager, suppress
+from traceback import format_exception
 from unittest.mock import Mock
 
 import pytest
 
 import paxos_ray
+from paxos_ray.client.home import IslandId, OwnIslands
 from paxos_ray.island import ray_cluster
 from paxos_ray.lines import gateway_line
 from paxos_ray.lines.gateway_protocol import MARK, RECEPTION, Verdict
@@ -219,7 +222,7 @@ def test_certificates(served, tmp_path, monkeypatch):
     for address in (url, f"{url}?ca={make_certificate(tmp_path / 'other.pem')}"):
         with pytest.raises(paxos_ray.NotAdmitted, match=r"certificate .* is not trusted"):
             call(address)
-    with pytest.raises(paxos_ray.InvalidArgument, match=r"missing\.pem cannot be read"):
+    with pytest.raises(paxos_ray.InvalidArgument, match=r"\?ca= cannot be read: No such file"):
         call(f"{url}?ca=missing.pem")
     with pytest.raises(paxos_ray.NotAdmitted, match="uses TLS"):
         call(f"{url}?tls=off")
@@ -229,12 +232,31 @@ def test_certificates(served, tmp_path, monkeypatch):
         call(f"paxos-ray://shop.invalid:{served.gateway.port}?{option}")
 
 
-@pytest.mark.parametrize("rest", ["hidden", "hidden/hidden"])
-def test_what_follows_a_missing_authority_file_is_not_quoted(served, tmp_path, rest):
+@pytest.mark.parametrize(
+    "path",
+    ["hidden", "{}/hidden", "{}/missing.pem/hidden", "{}/ca.pem,hidden", "{}/ca.pem%20hidden"],
+)
+def test_a_secret_after_ca_is_not_quoted(served, tmp_path, path):
     url = served.gateway.url.partition("?")[0]
-    with pytest.raises(paxos_ray.InvalidArgument, match=r"missing\.pem/… cannot be read") as raised:
-        call(f"{url}?ca={tmp_path}/missing.pem/{rest}")
-    assert "hidden" not in str(raised.value)
+    with pytest.raises(paxos_ray.InvalidArgument, match="cannot be read") as raised:
+        call(f"{url}?ca={path.format(tmp_path)}")
+    assert "hidden" not in "".join(format_exception(raised.value))
+
+
+def test_a_secret_after_ca_is_not_logged(tmp_path, monkeypatch, caplog):
+    async def hang(_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(gateway_proxy, "_look_up", hang)
+    monkeypatch.setattr(gateway_proxy, "GREETING_TIMEOUT_S", 0.01)
+    url = f"paxos-ray://127.0.0.1:1?ca={tmp_path}/hidden"
+    island = paxos_ray.attach("shop", address=url, secret=SECRET)
+    try:
+        assert OwnIslands(IslandId("shop"))[island._client.island_id] is None
+    finally:
+        disconnect(url)
+    assert "the gateway at paxos-ray://127.0.0.1:1 is not responding" in caplog.text
+    assert "hidden" not in f"{caplog.text} {island._client.island_id} {island!r}"
 
 
 def test_handles_work_once_the_mistake_is_fixed(served, tmp_path, monkeypatch):
