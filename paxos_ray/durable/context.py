@@ -529,7 +529,7 @@ class ActorContext(CallingContext):
 
     def _may_send_to(self, island: IslandId) -> bool:
         if (is_own := self._group.is_own[island]) is None:  # the host retries this turn later
-            turn_imports.failure = _SILENT_GATEWAY.format(island.location)
+            turn_imports.failure = _SILENT_GATEWAY.format(island.place)
         return bool(is_own)
 
     def _check_message(self, message: Message) -> None:

@@ -133,7 +133,7 @@ def revive(gateway, gateways, tmp_path, monkeypatch):
 def test_a_run_waits_for_a_gateway_that_is_down(desks, gateway, revive):
     run = desks["ann"].notify_after_step.start(place_of(gateway))
     until(lambda: run.status().state in ("paused", "failed"))
-    assert f"waits for the gateway at {gateway.url}" in run.status().error
+    assert f"gateway at {gateway.url.partition('?')[0]} to say" in run.status().error
     revive()
     run.signal("next")
     run.result(SOON_S)
