@@ -171,9 +171,9 @@ def workflow[F: Callable[..., Coroutine[Any, Any, Any]]](
 
     As in any `asyncio` program, nothing waits for a task that you do not await. The task is
     cancelled when the run ends. Use a task group instead of `gather` if every branch must clean up.
-    Cancel any task that `asyncio.wait` leaves blocked in `receive`, and close async generators with
-    `contextlib.aclosing`. The host warns if the method waits for a signal that such a task has
-    consumed, or if the `finally` block of an unclosed generator calls steps or sends messages.
+    Cancel any task that `asyncio.wait` leaves blocked in `receive`. The host warns if the method
+    waits for a signal that such a task has consumed. Async generators that the method leaves open
+    are closed before the run ends, so their `finally` blocks can call steps and send messages.
 
     `finally` blocks also run when a host evicts a waiting run from memory. In that case, their
     steps and messages have no effect, and `context().is_replaying` is true.

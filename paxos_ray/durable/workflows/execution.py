@@ -631,7 +631,10 @@ class Execution:
             variables.run(current_execution.set, self)
             if self.prepare is not None:
                 variables.run(self.prepare)
-            self.main = loop.create_task(self._workflow.call(self._start), context=variables)
+            method = self._workflow.call(self._start)
+            if self.version >= Version.CLOSED_GENERATORS:
+                method = loop.closing_generators(method)
+            self.main = loop.create_task(method, context=variables)
         elif kind == journal.TIMER:
             loop.fire(entry.due_ms)
         elif kind == journal.SIGNAL:

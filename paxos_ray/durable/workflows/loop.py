@@ -10,7 +10,7 @@ import asyncio
 import heapq
 import sys
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Set
+from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable, Set
 from concurrent import futures as thread_futures
 from contextvars import Context, copy_context
 from itertools import count
@@ -69,6 +69,14 @@ class InlineExecutor(thread_futures.Executor):
         return outcome
 
 
+class _Generator(NamedTuple):
+    """An async generator, with the context variables and the task that started it."""
+
+    generator: Any
+    variables: Context
+    task: Any
+
+
 class RunLoop(_Loop):  # type: ignore[misc]
     """The event loop that runs one workflow method.
 
@@ -93,6 +101,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self.has_had_orphans = False
         self.overlooked: list[RunTask] = []
         """A bounded list of tasks that may have `is_overlooked` set."""
+        self._is_unwinding = False
         self.closes_generators = False
         """Whether `unwind` has started closing the async generators that the method left open."""
         self.call_exception_handler = report
@@ -106,7 +115,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._thread = this_thread.__dict__  # whose list has the tasks
         # Hold references so that the garbage collector does not finalize the generators.
-        self._generators: list[tuple[Any, Context]] = []
+        self._generators: list[_Generator] = []
         if vars(asyncio.tasks).get("set") is not _set_for_asyncio:  # patch only processes with runs
             replace(asyncio.tasks, "_wait", lambda _: _wait)
             replace(asyncio.tasks, "_GatheringFuture", lambda _: _GatheringFuture)
@@ -223,6 +232,7 @@ class RunLoop(_Loop):  # type: ignore[misc]
         If they were left to the garbage collector, their `finally` blocks would run in the middle
         of an unrelated turn.
         """
+        self._is_unwinding = True
         for _ in range(_UNWIND_ROUNDS):
             for task in list(self._tasks):
                 task.cancel()
@@ -233,15 +243,38 @@ class RunLoop(_Loop):  # type: ignore[misc]
                 self._generators = []
                 self.closes_generators = True
                 # Without its context variables, a generator's messages would really be sent.
-                for generator, variables in generators:
+                for generator, variables, _ in generators:
                     self.create_task(generator.aclose(), context=variables)
             self._run(_UNWIND_ROUNDS * len(self._tasks))
         _uncancellable_loops.append(self)
 
+    async def closing_generators(self, method: Coroutine[Any, Any, Any]) -> Any:
+        """Await the run's method, then close the async generators that it has left open.
+
+        As in `asyncio.run`, their `finally` blocks still have an effect. The oldest goes first,
+        since it may be using later ones.
+        """
+        try:
+            return await method
+        finally:
+            # Unless the run is only leaving memory, by `unwind` or by garbage collection.
+            if self._generators and asyncio._get_running_loop() is self:
+                while not self._is_unwinding and (left := self._take_left_generator()):
+                    await self.create_task(left.generator.aclose(), context=left.task.get_context())
+
+    def _take_left_generator(self) -> _Generator | None:
+        """Remove and return the oldest open generator that no other task is using."""
+        main = asyncio.current_task()
+        for index, (generator, _, task) in enumerate(self._generators):
+            is_left = task is not None and (task is main or task.done())
+            if is_left and generator.ag_frame is not None and not generator.ag_running:
+                return self._generators.pop(index)
+        return None
+
     def _keep_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         if len(self._generators) % 64 == 63:  # periodically drop finished generators
-            self._generators = [each for each in self._generators if each[0].ag_frame is not None]
-        self._generators.append((generator, copy_context()))
+            self._generators = [each for each in self._generators if each.generator.ag_frame]
+        self._generators.append(_Generator(generator, copy_context(), asyncio.current_task()))
 
     # -- for asyncio ----------------------------------------------------------------------------
 

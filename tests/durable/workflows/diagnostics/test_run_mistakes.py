@@ -6,6 +6,7 @@ import re
 import pytest
 
 from paxos_ray import testing
+from paxos_ray.durable.workflows import journal
 from tests.durable import outside
 from tests.durable.runs import reaches, send_during_step
 from tests.support.soon import SOON_S, until
@@ -63,44 +64,23 @@ def test_a_method_that_asks_for_the_signal_of_a_left_task_is_warned(
 
 
 GENERATOR = """
-    from contextlib import aclosing, nullcontext
     sent = context().island.counter("sent")
     async def pages():
         try:
             yield
         finally:
             try:
-                {cleanup}
+                sent.increment.send()
             finally:
                 note("closed")
-    async with {manager}(pages()) as generator:
-        async for _ in generator:
-            await context().receive("go")
-            break
+    async for _ in pages():
+        await context().receive("go")
+        break
 """
 
 
-@pytest.mark.parametrize(
-    ("manager", "cleanup", "is_lost"),
-    [
-        ("nullcontext", "await step(len, '')", True),
-        ("nullcontext", "sent.increment.send()", True),
-        ("nullcontext", "pass", False),
-        ("aclosing", "await step(len, '')", False),
-    ],
-)
-def test_the_cleanup_of_a_generator_that_is_left_open_warns(
-    start, caplog, manager, cleanup, is_lost
-):
-    run = start(GENERATOR.format(manager=manager, cleanup=cleanup))
-    run.signal("go")
-    run.result(SOON_S)
-    until(lambda: outside.notes and (not is_lost or "contextlib.aclosing" in caplog.text))
-    assert ("contextlib.aclosing" in caplog.text) == is_lost
-
-
 def test_the_generator_of_a_dropped_run_neither_sends_nor_warns(island, start, caplog):
-    run = start(GENERATOR.format(manager="nullcontext", cleanup="sent.increment.send()"))
+    run = start(GENERATOR)
     reaches(run, "waiting")
     island.kill_hosts()
     until(lambda: gc.collect() >= 0 and outside.notes)
@@ -115,8 +95,9 @@ class TestOnAHostThatDoesNotReplay:
             yield made
         outside.end_test()
 
-    def test_the_lost_message_of_a_generator_that_is_left_open_warns(self, start, caplog):
-        run = start(GENERATOR.format(manager="nullcontext", cleanup="sent.increment.send()"))
+    def test_an_old_run_warns_of_the_lost_message_of_a_generator(self, start, caplog, monkeypatch):
+        monkeypatch.setattr(journal, "VERSION", 4)
+        run = start(GENERATOR)
         run.signal("go")
         until(lambda: outside.notes)
         assert "contextlib.aclosing" in caplog.text
