@@ -14,6 +14,7 @@ from paxos_ray.core.position import Position
 from paxos_ray.handles.counter import Counter
 from paxos_ray.handles.log_stream import AHEAD_BYTES, Stream
 from paxos_ray.handles.upgrade_rules import UpgradeRules
+from paxos_ray.machines.actors.runs.values import REFERENCES_MAP
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import REGISTRY
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
@@ -199,7 +200,7 @@ class IslandObjects:
                 be deterministic. If it raises an exception, this call re-raises it and the object
                 keeps its old class and state.
             once: Whether to skip a migration if an earlier one had the same name, as durable actors
-                do. By default, it runs again for each new class, with a warning.
+                do. By default, a migration with a known name runs if you have edited it.
             downgrade: Whether to revert to a class that the object had before. Defaults to False.
                 In the program that embeds an island, it is implied unless `once` is set.
 
@@ -207,8 +208,9 @@ class IslandObjects:
             InvalidClass: The class cannot be replicated, or a value or pending timer is
                 incompatible with the new code. The message identifies the value or timer.
             MigrationChanged: `once` is set, and an earlier migration had the same name but
-                different code. Or the object reverts to `cls` with a known migration, which a later
-                one may have undone.
+                different code. Or it is not set, and the same migration would run a second time.
+                Or the object reverts to `cls` with a known migration, which a later one may have
+                undone.
             AlreadyDeployed: Another program concurrently upgraded the object to different code.
             UnknownObject: No object has this name.
             WrongKind: The name belongs to another kind of object.
@@ -303,7 +305,10 @@ class IslandObjects:
         Raises:
             TimedOut: The island did not respond in time.
         """
-        return handles.list_objects(self._client, seconds("timeout_s", timeout_s))
+        kinds = handles.list_objects(self._client, seconds("timeout_s", timeout_s))
+        if kinds.get(REFERENCES_MAP) == "map":
+            del kinds[REFERENCES_MAP]
+        return kinds
 
     def retire(self, name: str) -> None:
         """Delete an object and its state.
@@ -315,6 +320,10 @@ class IslandObjects:
         Raises:
             UnknownObject: Nothing has this name. A large map exists only while it has keys.
         """
+        if name == REFERENCES_MAP and name not in self.objects():
+            raise InvalidArgument(
+                f"the name {name!r} is reserved: retire a large map by its own name"
+            )
         handles.retire_any(self._client, name)
 
     def set_quota(self, quota_bytes: int | None, *, timeout_s: Duration = 30.0) -> None:
@@ -387,6 +396,8 @@ class IslandObjects:
         - A set of dataclasses or models inside a value, or a dict that uses them as keys. Use a
           list.
         """
+        if name == REFERENCES_MAP:
+            raise InvalidArgument(f"the name {name!r} is reserved for large maps: use another name")
         return handles.Map(self._client, name, of)
 
     def large_map(self, name: str) -> handles.LargeMap:

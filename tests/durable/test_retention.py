@@ -10,7 +10,9 @@ import paxos_ray
 from paxos_ray import DurableList, context, step, workflow
 from paxos_ray.durable.host.idle_watch import IdleWatch
 from paxos_ray.durable.host.turns import turns
+from paxos_ray.handles.map import Map
 from paxos_ray.machines.actors.runs import expiry, idle_actors
+from paxos_ray.wire.large_values import REFERENCES_MAP
 from tests.durable import outside
 from tests.durable.runs import ignores_unheard_errors
 from tests.durable.snapshots import restore
@@ -222,9 +224,9 @@ def test_a_failed_run_expires_after_its_last_failure_and_then_its_actor(island, 
     island.advance(KEEP_MS // 2)
     run.retry()
     island.advance(ALMOST_MS)
-    assert states(jobs) == {"ann": "failed"} and island.map("large values").count()
+    assert states(jobs) == {"ann": "failed"} and Map(island._client, REFERENCES_MAP).count()
     island.advance(11_000)
-    assert jobs.status().size_bytes == 0 and not island.map("large values").count()
+    assert jobs.status().size_bytes == 0 and not Map(island._client, REFERENCES_MAP).count()
 
 
 def test_a_retried_run_loses_the_time_of_its_failure(island, deploy):
