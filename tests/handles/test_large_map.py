@@ -162,9 +162,3 @@ def test_a_value_outlives_the_program_that_put_it(shared: Island) -> None:
     ray.get(train.remote(models), timeout=LIMIT_S)
     gc.collect()
     assert (models.get("from a task", timeout_s=LIMIT_S) == weights(3)).all()
-
-
-def test_a_reference_inside_a_value_is_warned_of(shared: Island) -> None:
-    frames = shared.large_map("frames")
-    with pytest.warns(paxos_ray.NestedObjectRef, match=r"args\[0\]\['frame'\]"):
-        frames.put("last", {"frame": ray.put(b"frame")}, timeout_s=LIMIT_S)

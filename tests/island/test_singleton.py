@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import ray
 
-from paxos_ray import InvalidArgument, Island, NestedObjectRef, launch
+from paxos_ray import InvalidArgument, Island, launch
 from paxos_ray.transport.ray_calls import find_named
 from tests.released.installed import unpacked
 from tests.support.soon import SOON_S, until
@@ -155,10 +155,9 @@ def test_arguments_outlive_the_program_that_gave_them(island: Island, cluster: s
 
     ray.kill(large)
     until(lambda: find_named("singleton large", island.name) is None)
-    with pytest.warns(NestedObjectRef, match=r"kwargs\['jobs'\]\[0\]"):
-        other = island.singleton(
-            "large", Scheduler, "ann", jobs=[ray.put(1)], ray_options={"num_cpus": 0}
-        )
+    with pytest.raises(TypeError, match="ObjectRef"):
+        island.singleton("large", Scheduler, "ann", jobs=[ray.put(1)])
+    other = island.singleton("large", Scheduler, "ann", ray_options={"num_cpus": 0})
     assert about(other)[0] == "ann"
     assert island.large_map("singleton large").count() == 0, "the old arguments are deleted"
 

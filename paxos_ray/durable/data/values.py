@@ -8,8 +8,9 @@ from typing import Any, NoReturn
 from paxos_ray.client.home import HomeClientScope
 from paxos_ray.machines.classes.decorators import ARGUMENT_BYTES
 from paxos_ray.machines.classes.deployed_class import argument_size
+from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
 from paxos_ray.machines.errors import InvalidArguments, TooLarge, format_error
-from paxos_ray.machines.pickling.by_value import Catalogue, pack
+from paxos_ray.machines.pickling.by_value import Catalogue, pack, refuse_object_ref
 from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.values.scalar_types import ATOMS
 
@@ -41,6 +42,17 @@ def plain_pickle(value: Any) -> bytes | None:
     return buffer.getvalue()
 
 
+def reduce_sent(value: Any) -> tuple[Any, ...] | None:
+    """Reduce a part of an argument or a result. Raises `TypeError` for an ObjectRef."""
+    try:
+        refuse_object_ref(value)
+    except TypeError:
+        # Logs and journals from earlier releases have references, and must replay as they ran.
+        if not (in_replicated_method() or in_workflow()):
+            raise
+    return reduce_converted(value)
+
+
 def pack_arguments(
     client: Any,
     method: str,
@@ -61,7 +73,7 @@ def pack_arguments(
             payload = pickle.dumps(arguments, 5)
         else:
             with HomeClientScope(client):
-                payload = plain_pickle(arguments) or pack(arguments, known(), reduce_converted)
+                payload = plain_pickle(arguments) or pack(arguments, known(), reduce_sent)
     except Exception as error:
         why = f"the arguments of {method} cannot be pickled: {format_error(error)}"
         raise InvalidArguments(why) from error

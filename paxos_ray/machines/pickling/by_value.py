@@ -409,14 +409,26 @@ def use(pickling: Any) -> None:
     _pickling, _packer, _class_packer = pickling, _packer_of(pickling), _class_packer_of(pickling)
 
 
+def refuse_object_ref(value: Any) -> None:
+    """A `Reduce` that raises `TypeError` for an ObjectRef.
+
+    Ray cannot count the references in a pickle, so the value would stay in the object store until
+    its owner exits, and then be lost.
+    """
+    if type(value).__name__ == "ObjectRef":
+        raise TypeError(
+            "the value of an ObjectRef is lost with its owner, so use ray.get(reference) instead"
+        )
+
+
 def pack_in_parts(value: Any, keep: Callable[[pickle.PickleBuffer], object]) -> bytes:
-    """Pickle any value, allowing its buffers to be stored out of band.
+    """Pickle a value to store, allowing its buffers to be stored out of band.
 
     `keep` is called with each buffer and returns whether to copy it into the pickle.
     """
     buffer = BytesIO()
     if current_application() is not None:
-        _packer(buffer, None, None, keep).dump(value)
+        _packer(buffer, None, refuse_object_ref, keep).dump(value)
     else:
         _plain_packer_of(_pickling)(buffer, protocol=5, buffer_callback=keep).dump(value)
     return buffer.getvalue()
@@ -429,6 +441,7 @@ def _plain_packer_of(pickling: Any) -> Any:
             """See `pickle.Pickler`."""
             if type(value) is CodeType:
                 return reduce_code(value)
+            refuse_object_ref(value)
             return reduce_annotated(super().reducer_override, value)
 
     return PlainPacker
