@@ -68,7 +68,7 @@ class UpgradeRules(NamedTuple):
     def check_migration(
         self, name: str, new: MigrationRecord, history: UpgradeHistory, is_new_class: bool
     ) -> None:
-        """Warn if a migration will run again or never run. Raises `MigrationChanged`."""
+        """Raise `MigrationChanged` if a migration would run again. Warn if it might, or never."""
         known = history.migration(new.name)
         if known is None:
             if self.once and not is_new_class:
@@ -84,6 +84,12 @@ class UpgradeRules(NamedTuple):
                 "otherwise, omit it"
             )
         elif not self.once and is_new_class:
+            if new.digest and known == new:
+                raise MigrationChanged(
+                    f"{name!r} already had the migration {new.name}, which would run a second "
+                    "time. Nothing was upgraded. Pass once=True to skip it, or give it another "
+                    "name if it must run again"
+                )
             log.warning(
                 "an earlier upgrade of %r had a migration called %s, and this one will also run. "
                 "Pass once=True to run each name only once, and give each migration its own name",

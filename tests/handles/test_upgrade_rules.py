@@ -60,9 +60,20 @@ def test_a_migration_that_another_may_have_undone_needs_a_new_name(island):
     assert upgraded.read() == (2, 500)
 
 
-def test_a_new_class_runs_a_known_migration_with_a_warning(island, caplog):
+def test_a_new_class_does_not_repeat_a_migration(island):
     island.upgrade("account", release(2), to_cents)
-    assert island.upgrade("account", release(3), to_cents).read() == (3, 50_000)
+    with pytest.raises(paxos_ray.MigrationChanged, match="once=True"):
+        island.upgrade("account", release(3), to_cents)
+    assert island.get("account").read() == (2, 500)
+    assert island.upgrade("account", release(3), to_cents, once=True).read() == (3, 500)
+
+
+def test_a_new_class_runs_an_edited_migration_with_a_warning(island, caplog):
+    def to_cents(account):
+        account.balance += 1
+
+    island.upgrade("account", release(2), globals()["to_cents"])
+    assert island.upgrade("account", release(3), to_cents).read() == (3, 501)
     assert "to_cents, and this one will also run" in caplog.text
 
 
