@@ -198,7 +198,6 @@ if TYPE_CHECKING:  # keep in sync with `_EXPORTS`
     from paxos_ray.remote_clients.attach import attach as attach
     from paxos_ray.storage.archives.layout import ArchivedSpan as ArchivedSpan
     from paxos_ray.storage.backups.backup_file import Backup as Backup
-    from paxos_ray.transport.object_refs import NestedObjectRef as NestedObjectRef
     from paxos_ray.transport.ray_calls import islands as islands
     from paxos_ray.wire.errors import CannotRecord as CannotRecord
     from paxos_ray.wire.errors import ClusterTooSmall as ClusterTooSmall
@@ -375,7 +374,6 @@ _EXPORTS = {
     "machines.values.checks": ["Duration"],
     "storage.archives.layout": ["ArchivedSpan"],
     "storage.backups.backup_file": ["Backup"],
-    "transport.object_refs": ["NestedObjectRef"],
     "transport.ray_calls": ["islands"],
     "wire.errors": [
         "CannotRecord",

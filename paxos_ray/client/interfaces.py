@@ -86,12 +86,10 @@ class References(Protocol):
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Async version of `resolved`."""
 
-    def warn_of_nested(
-        self, what: str, packed: bytes, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
-        """Warn about references nested inside a call's arguments.
+    def check_shareable(self, what: str, packed: bytes) -> None:
+        """Raise `InvalidArguments` if no other process can use a reference in pickled arguments.
 
-        `what` names the call, and `packed` holds the pickled arguments.
+        `what` names the call.
         """
 
     def place(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:

@@ -419,10 +419,10 @@ class ActorMethod(ObjectMethod):
         if len(payload) > MESSAGE_BYTES:  # only a run can keep large values
             if self._method not in (about(self._client, self._object).get("workflows") or ()):
                 raise too_large(f"the arguments of {self._method} have", len(payload))
-        # A pickle that contains an ObjectRef names a Ray module, so most short pickles can skip the
+        # A pickle that contains a reference names a Ray module, so most short pickles can skip the
         # full check. For a long pickle, searching for "ray" is slower than the check itself.
         if len(payload) > _SHORT_PICKLE_BYTES or payload.find(b"ray") >= 0:
-            self.references.warn_of_nested(self._method, payload, args, kwargs)
+            self.references.check_shareable(self._method, payload)
         return (self._object, self._method, (payload,)), FIRST
 
     def _known_classes(self) -> Catalogue | None:

@@ -160,7 +160,7 @@ class LargeMap:
             raise InvalidArguments(
                 f"the value of {key!r} cannot be pickled: {format_error(error)}"
             ) from error
-        references.warn_of_nested(f"{self!r}.put", packed.pickle, (value,), {})
+        references.check_shareable(f"{self!r}.put", packed.pickle)
         return value, packed
 
     def _send(self, packed: PackedValue, deadline: CallDeadline) -> None:

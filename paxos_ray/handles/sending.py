@@ -40,8 +40,8 @@ class Send:
 
     In a program, `send(…)` returns once the message is in the log. In a method of a durable actor
     or a replicated class, it returns immediately, and the message is sent if the method succeeds. A
-    replicated class can send only within its own island, so passing it another island's handle logs
-    a warning.
+    replicated class can send only within its own island, so passing it another island's handle
+    raises `InvalidArguments`.
 
     Sending can also raise the same errors as `remote`.
 

@@ -704,9 +704,6 @@ class Island(IslandActors):
             RayNotInitialised: This process is not connected to Ray.
             InvalidArgument: An argument is invalid.
 
-        Warns:
-            NestedObjectRef: An ObjectRef is nested inside an argument.
-
         #### Failover and fencing
 
         The actor holds the island lock `singleton NAME` for as long as it exists. An actor on a

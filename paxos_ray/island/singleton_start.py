@@ -15,9 +15,9 @@ from typing import Any, NoReturn
 import ray
 
 from paxos_ray.handles.island_objects import IslandObjects
-from paxos_ray.machines.errors import InvalidArguments, format_error
+from paxos_ray.machines.errors import format_error
 from paxos_ray.retry import Backoff
-from paxos_ray.transport.object_refs import Arguments, warn_of_nested
+from paxos_ray.transport.object_refs import Arguments
 from paxos_ray.transport.ray_calls import call_ray
 from paxos_ray.transport.worker_process import was_restarted
 from paxos_ray.wire.errors import IslandShutDown
@@ -71,8 +71,6 @@ class Start:
             reason = f"the arguments of {self._name} cannot be pickled: {format_error(error)}"
             raise TypeError(reason) from error
         if packed.content.size <= INLINE_BYTES:
-            with suppress(InvalidArguments):  # Ray itself can pass Ray Client handles
-                warn_of_nested(self._name, packed.pickle, args, kwargs)
             return args, kwargs
         stored = self._objects.large_map(self._name)
         stored.put(self._key, (args, kwargs), timeout_s=_STORE_TIMEOUT_S)

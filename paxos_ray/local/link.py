@@ -74,9 +74,7 @@ class NoReferences(References):
         return args, kwargs
 
     @override
-    def warn_of_nested(
-        self, what: str, packed: bytes, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
+    def check_shareable(self, what: str, packed: bytes) -> None:
         pass
 
     @override

@@ -1,16 +1,12 @@
 """Resolves ObjectRef arguments to their values, as Ray does for its own calls.
 
-As in Ray, an ObjectRef nested inside another value is not resolved. The caller gets a warning in
-that case, because a replicated object can outlive the process that owns the reference, and the
-value is lost when that process exits.
+As in Ray, an ObjectRef nested inside another value is not resolved. See `refuse_object_ref`.
 """
 
 import asyncio
 import concurrent.futures
-import warnings
 from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import islice
 from typing import Any
 
 import ray
@@ -20,26 +16,15 @@ from paxos_ray.client.feature_level import MAX_LOOP_BLOCK_S
 from paxos_ray.client.flow_control import in_event_loop
 from paxos_ray.client.interfaces import ArgumentFailed
 from paxos_ray.machines.errors import InvalidArguments
-from paxos_ray.released_names import keep_names
 from paxos_ray.transport import ray_client
 from paxos_ray.transport.ray_calls import call_ray
-from paxos_ray.transport.ray_internals import OBJECT_REF_MARK, RAY_CLIENT_MARK
-from paxos_ray.wire.errors import RayNotInitialised, TimedOut, level_of_caller
+from paxos_ray.transport.ray_internals import RAY_CLIENT_MARK
+from paxos_ray.wire.errors import RayNotInitialised, TimedOut
 
 advice = "pass its value, `ray.get(reference)`, or the reference itself as an argument"
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 """Positional and keyword arguments."""
-
-_MAX_PLACES_SHOWN = 3
-
-
-class NestedObjectRef(UserWarning):
-    """An ObjectRef is nested inside a call argument, where it is not resolved.
-
-    Its value is lost when the process that owns it exits. The warning message shows where the
-    ObjectRef is.
-    """
 
 
 def among(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
@@ -82,50 +67,30 @@ async def resolved_async(
     return _with_values(args, kwargs, values)
 
 
-def warn_of_nested(what: str, packed: bytes, args: Any, kwargs: dict[str, Any]) -> None:
-    """Warn about ObjectRefs nested inside a call's arguments.
+def check_shareable(what: str, packed: bytes) -> None:
+    """Raise `InvalidArguments` if pickled arguments have Ray Client references.
 
-    `what` names the call, and `packed` holds the pickled arguments. Raises `InvalidArguments` for
-    Ray Client references, which no other process can use.
+    `what` names the call.
     """
     if ray_client.is_connected() and RAY_CLIENT_MARK in packed:
         raise InvalidArguments(
             f"{what} received a Ray Client ObjectRef or actor handle inside its arguments, which "
             "only this process can use: pass the value, or the name of the actor"
         )
-    if OBJECT_REF_MARK not in packed:  # fast path: searching all values is slow
-        return
-    try:
-        places = list(islice(places_of(args, kwargs), _MAX_PLACES_SHOWN + 1))
-    except Exception:  # noqa: BLE001 - attributes of user classes can raise anything
-        places = []
-    places = places or ["somewhere"]
-    listed = ", ".join(places[:_MAX_PLACES_SHOWN]) + (
-        ", …" if len(places) > _MAX_PLACES_SHOWN else ""
-    )
-    text = (
-        f"{what} received ObjectRefs inside its arguments: {listed}. They are not resolved there, "
-        f"and their values are lost when the process that owns them exits: {advice}"
-    )
-    warnings.warn(text, NestedObjectRef, stacklevel=level_of_caller())
 
 
-def places_of(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[str]:
-    """Yield the location of each ObjectRef, such as `args[0]['frame']`, shallowest first."""
+def place(args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
+    """Return the location of the shallowest ObjectRef, such as `args[0]['frame']`, or None."""
     found: deque[tuple[str, Any]] = deque((("args", args), ("kwargs", kwargs)))
     seen: dict[int, Any] = {}  # keyed by `id()`; keeps the values alive so IDs are not reused
     while found:
         place, value = found.popleft()
         if isinstance(value, ray.ObjectRef):
-            yield place
-        elif id(value) not in seen:
+            return place
+        if id(value) not in seen:
             seen[id(value)] = value
             found.extend((f"{place}{label}", part) for label, part in _parts(value))
-
-
-def place(args: tuple[Any, ...], kwargs: dict[str, Any]) -> str | None:
-    """Return the location of the first ObjectRef in the arguments, or None."""
-    return next(places_of(args, kwargs), None)
+    return None
 
 
 def _parts(value: Any) -> Iterator[tuple[str, Any]]:
@@ -204,6 +169,3 @@ def _translate_error(error: Exception, limit_s: float | None) -> Exception:
             "call was not made"
         )
     return error if isinstance(error, (TimedOut, RayNotInitialised)) else ArgumentFailed(error)
-
-
-keep_names(__name__)

@@ -696,12 +696,6 @@ def worker_log_files(directory: Path, worker: str, pid: int, stream: str) -> lis
 # -- pickles ----------------------------------------------------------------------------------
 # Searching a pickle for a name is far quicker than searching the values for references.
 
-OBJECT_REF_MARK = b"\x8c\x18_object_ref_deserializer"
-"""Bytes that appear in every pickle of an ObjectRef made by Ray's cloudpickle.
-
-They are the pickle encoding of a Ray function's name.
-"""
-
 RAY_CLIENT_MARK = b"ray.util.client.common"
 """The module that defines Ray Client's object references and actor handles, as named in pickles."""
 

@@ -3,7 +3,6 @@
 import asyncio
 import pickle
 import uuid
-import warnings
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -15,7 +14,7 @@ import pytest
 import ray
 
 import paxos_ray
-from paxos_ray import Island, NestedObjectRef, launch
+from paxos_ray import InvalidArguments, Island, launch
 from paxos_ray.island.legacy_handles import deployed
 
 SOON_S = 90.0
@@ -224,34 +223,20 @@ def test_waiting_for_the_value_of_an_argument_has_a_timeout(island: Island, name
 
 
 @pytest.mark.parametrize(
-    ("argument", "place"),
+    "argument",
     [
-        (lambda reference: {"frame": reference}, "args[0]['frame']"),
-        (lambda reference: [0, (1, {reference})], "args[0][1][1]{"),
-        (lambda reference: Frame([reference]), "args[0].pixels[0]"),
+        lambda reference: {"frame": reference},
+        lambda reference: [0, (1, {reference})],
+        lambda reference: Frame([reference]),
     ],
 )
-def test_an_object_ref_inside_a_value_causes_a_warning(
-    island: Island, name: str, argument: Any, place: str
-) -> None:
+def test_an_object_ref_inside_a_value_is_refused(island: Island, name: str, argument: Any) -> None:
     desk = island.deploy(name, Desk)
     value = argument(ray.put("pixels"))
-    for call in (
-        lambda: desk.keep.remote(value),
-        lambda: desk.keep(value),
-        lambda: desk.keep(value, timeout_s=SOON_S),
-        lambda: island.deploy(f"{name} 2", Desk, value),
-    ):
-        with pytest.warns(NestedObjectRef) as caught:
+    for call in (lambda: desk.keep.remote(value), lambda: desk.keep(1, more=value)):
+        with pytest.raises(InvalidArguments, match=r"ray\.get"):
             call()
-        assert place in str(caught[0].message)
-        assert "ray.get" in str(caught[0].message)
-        assert caught[0].filename == __file__
-    with pytest.warns(NestedObjectRef, match=r"kwargs\['more'\]"):
-        desk.keep(1, more=value)
-    with warnings.catch_warnings():
-        warnings.simplefilter("error")
-        desk.keep({"frame": "_object_ref_deserializer is but a text here"})
+    desk.keep({"frame": "ObjectRef is but a text here"})
 
 
 def test_numbers_of_numpy_are_numbers(island: Island, name: str) -> None:

@@ -1,4 +1,4 @@
-"""A replicated class sends only to its own island, so another island's handle gets a warning."""
+"""A replicated class sends only to its own island, so another island's handle is refused."""
 
 import pytest
 
@@ -43,11 +43,9 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_only_a_foreign_handle_gets_a_warning(caplog, way):
+def test_only_a_foreign_handle_is_refused(way):
     with testing.island("here") as here, testing.island("there") as there:
         WAYS[way](here, "local", here.another_client().counter("hits"))
-        here.deploy("reader", Relay).name_of(there.counter("hits"))
-        assert not caplog.messages
-        WAYS[way](here, way, there.counter("hits"))
-        (warning,) = caplog.messages
-        assert f"{way!r} was passed a handle of the island 'there'" in warning
+        assert here.deploy("reader", Relay).name_of(there.counter("hits")) == "hits"
+        with pytest.raises(paxos_ray.InvalidArguments, match="a handle of the island 'there'"):
+            WAYS[way](here, way, there.counter("hits"))

@@ -1,4 +1,4 @@
-"""Handles of Ray's actors and ObjectRefs in durable actors."""
+"""Handles of Ray's actors in durable actors."""
 
 import pickle
 from pathlib import Path
@@ -38,8 +38,6 @@ class Scorer:
             return ray.get(handle.predict.remote(), timeout=30)
         except paxos_ray.HandleLost:
             return "lost"
-    def put(self):
-        return ray.put(1)
 
 def scores(actor):
     return [actor.score(name) for name in ("own", "given", "shared")]
@@ -55,7 +53,7 @@ def launch():
 island = launch()
 SHARED, given = Model.remote(), Model.remote()
 with testing.island() as local:
-    local.actors("scorers", Scorer, args=(given,))[1].put()
+    local.actors("scorers", Scorer, args=(given,))[1].add()
 seen["warnings"] = list(logged)
 scorers = island.actors("scorers", Scorer, args=(given,), hosts=1)
 seen["first"] = scorers[1].add(), scores(scorers[1])
@@ -82,12 +80,11 @@ def test_handles_of_an_earlier_cluster_raise_only_when_used(tmp_path: Path) -> N
     ran = run_program(PROGRAM, str(tmp_path / "island"), str(tmp_path / "seen"))
     assert ran.returncode == 0, ran.stderr.decode()
     seen = pickle.loads((tmp_path / "seen").read_bytes())
-    deployed, returned, stored = seen.pop("warnings")
+    deployed, stored = seen.pop("warnings")
     assert (
         "global variables of Scorer contain a Ray actor handle" in deployed
         and "transient" in deployed
     )
-    assert "returned an ObjectRef" in returned
     assert "actor state contains a Ray actor handle" in stored and "transient" in stored
     assert seen == {
         "first": (1, [42, 42, 42]),

@@ -22,6 +22,12 @@ INTENDED = {
     ),
     "`paxos_ray.machines.Replica.deployed.timers` is no `typing.Generic` any more: `isinstance "
     "typing.Generic` misses it": "that base only served type checkers, and had no parameter left",
+    "`paxos_ray.NestedObjectRef` is gone: importing it fails": (
+        "what it warned of is an error now, as the changelog says"
+    ),
+    "`paxos_ray.ActorHandle.__getattr__.references.warn_of_nested` is gone: AttributeError": (
+        "only handles called it, and the reference never had it"
+    ),
     "the default of `paxos_ray.simulation.Bounds(changes=…)` is 0, and was 1": SMALLER,
     "the default of `paxos_ray.simulation.Bounds(faults=…)` is 0, and was 1": SMALLER,
     "the default of `paxos-ray explore --changes` is 0, and was 1": SMALLER,

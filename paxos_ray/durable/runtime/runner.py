@@ -32,7 +32,13 @@ from paxos_ray.durable.data.deployment_fields import Deployed
 from paxos_ray.durable.data.equal_schedules import StoredSchedules
 from paxos_ray.durable.data.invocation import Invocation
 from paxos_ray.durable.data.protocol import MUST_EXIST, NO_RESULT, encode_error
-from paxos_ray.durable.data.values import MESSAGE_BYTES, pack_arguments, plain_pickle, too_large
+from paxos_ray.durable.data.values import (
+    MESSAGE_BYTES,
+    pack_arguments,
+    plain_pickle,
+    reduce_sent,
+    too_large,
+)
 from paxos_ray.durable.host.slots import Actor, Turn
 from paxos_ray.durable.host.turns.turn_kinds import CALLS, STARTS, TurnKind
 from paxos_ray.durable.host.turns.turn_results import Cause, Outcome
@@ -86,18 +92,11 @@ from paxos_ray.machines.errors import (
 from paxos_ray.machines.level import Feature
 from paxos_ray.machines.pickling.by_value import LimitedBuffer, pack
 from paxos_ray.machines.pickling.changed_classes import receiver
-from paxos_ray.machines.pickling.converted import reduce_converted
 from paxos_ray.machines.pickling.exceptions import reduction
 from paxos_ray.machines.pickling.http_credentials import format_redacted
 from paxos_ray.machines.values.scalar_types import ATOMS
 
 _MAX_ERROR_LENGTH = 8_192
-
-_OBJECT_REF_WARNING = (
-    "a method returned an ObjectRef. Ray cannot count the references in a stored reply, so the "
-    "object is not freed while this host is alive, and is lost when it exits. Return the value, "
-    "or put it into a large_map and return its key"
-)
 
 
 class _UserError(Exception):
@@ -335,9 +334,7 @@ class Runner:
         return reply
 
     def _reduce_result(self, value: Any) -> tuple[Any, ...] | None:
-        if type(value).__name__ == "ObjectRef":
-            self.warn(_OBJECT_REF_WARNING)
-        return reduction(value) or reduce_converted(value) or reduce_slotted(value)
+        return reduction(value) or reduce_sent(value) or reduce_slotted(value)
 
     # -- the parts of a turn --------------------------------------------------------------------
 
