@@ -143,7 +143,7 @@ def _use(run: Callable[..., None], island: str, records: Path, *where: object) -
     ]
     run("explore", "--entries", 1, *none, "--json")
     run("replay", records, "--json")
-    run("shutdown", island, *where)
+    run("shutdown", island, "--yes", *where)
 
 
 def reports() -> dict[str, dict[str, Any]]:

@@ -337,26 +337,35 @@ def shutdown(
 ) -> None:
     """Shut down an island. Its state is lost unless it is stored.
 
-    Asks for confirmation when run in a terminal. A stored island remains on its nodes' disks: use
-    `paxos-ray launch` to restart it or `paxos-ray storage erase` to delete it.
+    Asks for confirmation when run in a terminal. A script must pass --yes if state would be lost.
+    A stored island remains on its nodes' disks: use `paxos-ray launch` to restart it or
+    `paxos-ray storage erase` to delete it.
     """
     folders.refuse(address, "to shut down an embedded island, stop its program. Its files are kept")
     with cluster.running(address) as ray_cluster:
         island = secret.attach(name)
-        remains = _remaining_state(island)
+        remains, is_kept = _remaining_state(island, archive)
         if not yes and can_ask():
             question = f"Shut down the island {name} on the Ray cluster at {ray_cluster.address}?"
             confirm(f"{question} {remains or 'Its state will be lost.'}")
+        elif not yes and not is_kept:
+            raise CommandError(
+                f"the island {name} keeps running, because a shutdown could lose its state: to "
+                "shut it down anyway, pass --yes",
+                Exit.REFUSED,
+            )
         island.shutdown(timeout, archive=archive)
     say(f"The island {name} has shut down. {remains}".strip())
 
 
-def _remaining_state(island: paxos_ray.Island) -> str:
-    """Describe where the state remains after shutdown, or return `""` if it is lost."""
+def _remaining_state(island: paxos_ray.Island, archive: bool) -> tuple[str, bool]:
+    """Return where the state remains after shutdown, or `""`, and whether all of it is sure to."""
     try:
-        return _where_stored(island.status(timeout_s=_STATUS_TIMEOUT_S))
+        status = island.status(timeout_s=_STATUS_TIMEOUT_S)
     except paxos_ray.TimedOut:
-        return "If it is stored, its files are kept."
+        return "If it is stored, its files are kept.", False
+    is_archived = archive and status.archive is not None
+    return _where_stored(status), status.storage is not None or is_archived
 
 
 def _where_stored(status: IslandStatus) -> str:

@@ -108,7 +108,9 @@ def test_from_launch_to_shutdown(
 
     assert name in json.loads(program_at("status", "--json").out)["islands"]
     assert name in program_at("status").out.splitlines()
-    assert program_at("shutdown", name).code == 0
+    ran = program_at("shutdown", name)
+    assert (ran.code, "pass --yes" in ran.err, name in paxos_ray.islands()) == (4, True, True)
+    assert program_at("shutdown", name, "--yes").code == 0
     assert program_at("status", name).code == 4
 
 
@@ -137,7 +139,7 @@ def test_a_secret_that_was_launched_with_its_byte_order_mark(
     paxos_ray.launch(name, 3, secret=file.read_bytes(), progress=False)
     ran = program_at("--secret-file", file, "counter", "increment", name, "ships")
     assert ran[:2] == (0, "1\n"), ran.err
-    assert program_at("--secret-file", file, "shutdown", name).code == 0
+    assert program_at("--secret-file", file, "shutdown", name, "--yes").code == 0
 
 
 def test_invalid_requests_are_rejected(program_at: Any, name: str) -> None:
@@ -284,4 +286,4 @@ def test_an_island_with_a_secret(
         assert ran.code == 4, "the file takes precedence over the environment"
         monkeypatch.delenv("PAXOS_RAY_SECRET")
     finally:
-        assert program_at("--secret-file", right, "shutdown", name).code == 0
+        assert program_at("--secret-file", right, "shutdown", name, "--yes").code == 0
