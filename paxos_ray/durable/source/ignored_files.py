@@ -23,7 +23,7 @@ _PRIVATE_KEY: Final = re.compile(
     rb"( ?[\w+/]{40}|([\r\n]|\\+[rn])(\s|\\+[rn])*[\w+/]{3})"  # code has only the header
     rb"|PuTTY-User-Key-File-\d: "
 )
-_LISTED: Final = 50  # how many files to list in a warning
+_LISTED: Final = 50  # how many files to list in a message
 
 
 class _Rules(NamedTuple):
@@ -75,7 +75,7 @@ def has_private_key(content: bytes) -> bool:
 
 
 def listed(paths: Mapping[str, Path], ignored: IgnoredFiles) -> str:
-    """Format ignored file names for a warning. Long lists are summarized by directory."""
+    """Format ignored file names for a message. Long lists are summarized by directory."""
     names = sorted(paths)
     if len(names) > _LISTED:
         counts = Counter(_ignored_part(name, paths[name], ignored) for name in names)

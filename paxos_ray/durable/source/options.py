@@ -43,9 +43,10 @@ class Source:
     files that usually contain secrets (`*.env`, `*.pem`, `*.key`, `*.p12`, `*.pfx`). To deploy such
     a file, add its path to `include`, or a pattern that does not end with `*`.
 
-    A file that matches a `.gitignore` is deployed with a warning until you list it, or its ignored
-    directory, in `include` or `exclude`. An ignored data file that contains a private key is
-    skipped like other secrets, unless the group already has it.
+    If a data file matches a `.gitignore`, list it, or its ignored directory, in `include` or
+    `exclude`. Otherwise, deploying new code raises `InvalidClass`. An ignored data file that
+    contains a private key is skipped like other secrets, unless the group already has it. An
+    ignored module is deployed, with a warning until you list it.
 
     #### Package metadata
 

@@ -55,10 +55,20 @@ class SourceRelease:
 
         Raises the same errors as `select_files` and `describe_source`.
         """
-        files = select_files(cls, options, warns=warns, is_deployed=lambda n: n in self.deployed)
+
+        def is_known(files: SourceFiles) -> bool:
+            if (current := self._current) is None:
+                return False
+            forms = files, _without_metadata(files)
+            own = {describe_source(cls, args, kwargs, options, f)["fingerprint"] for f in forms}
+            return not own.isdisjoint((current["fingerprint"], *current["former"]))
+
+        files = select_files(
+            cls, options, warns=warns, is_deployed=lambda n: n in self.deployed, is_known=is_known
+        )
         code = describe_source(cls, args, kwargs, options, files)
         record_files(self._name, files)
-        bare = SourceFiles({n: each for n, each in files.contents.items() if not is_metadata(n)})
+        bare = _without_metadata(files)
         if self._current is not None and bare != files:  # release 0.14 did not deploy metadata
             bare_code = describe_source(cls, args, kwargs, options, bare)
             is_known = code["fingerprint"] in self._current["former"]
@@ -131,6 +141,10 @@ class SourceRelease:
                     reason,
                     ", ".join(unnamed),
                 )
+
+
+def _without_metadata(files: SourceFiles) -> SourceFiles:
+    return SourceFiles({n: each for n, each in files.contents.items() if not is_metadata(n)})
 
 
 def _warn_of_pinned_imports(record: SourceRecord, files: SourceFiles) -> None:

@@ -35,11 +35,13 @@ def select_files(
     *,
     warns: bool = True,
     is_deployed: Callable[[str], bool] = lambda _: False,
+    is_known: Callable[[SourceFiles], bool] = lambda _: False,
 ) -> SourceFiles:
     """Select files according to the rules documented in `Source`.
 
-    `is_deployed` returns whether the group already has a file with a given name. Raises
-    `InvalidClass`, `InvalidArgument` or `TooLarge`.
+    `is_deployed` returns whether the group already has a file with a given name, and
+    `is_known` whether it has run these files. Raises `InvalidClass`, `InvalidArgument` or
+    `TooLarge`.
     """
     if (reason := _why_no_source(cls)) is not None:
         raise InvalidClass(f"{cls.__qualname__} cannot be deployed from source: {reason}")
@@ -53,16 +55,29 @@ def select_files(
             f"a file of {cls.__qualname__} cannot be read: {error}. If hosts do not need it, leave "
             "it out with source=Source(exclude=[...])"
         ) from None
-    if warns:
-        _warn(cls, selection, files)
     search = selection.search
     metadata = metadata_files(files, search.paths)
     wanted = {name: each for name, each in metadata.items() if not search.is_excluded(name)}
-    return SourceFiles(files.contents | wanted)
+    selected = SourceFiles(files.contents | wanted)
+    ignored = selection.unnamed_ignored(files)
+    data = {name: path for name, path in ignored.items() if not _is_code(name)}
+    if data and not is_known(selected):
+        raise InvalidClass(
+            f"{cls.__qualname__} was not deployed, because the island would store these files, "
+            f"although a .gitignore names them: {listed(data, selection.ignored)}. List each in "
+            "Source(exclude=[...]) or --exclude, or if hosts need it, in include or --include"
+        )
+    if warns:
+        _warn(cls, selection, files, ignored)
+    return selected
 
 
-def _warn(cls: type, selection: _Selection, files: SourceFiles) -> None:
-    if ignored := selection.unnamed_ignored(files):
+def _is_code(name: str) -> bool:
+    return module_of(name) is not None or name.endswith(".pyi")
+
+
+def _warn(cls: type, selection: _Selection, files: SourceFiles, ignored: dict[str, Path]) -> None:
+    if ignored:
         log.warning(
             "%s is deployed with these files, although a .gitignore names them: %s. Hosts would "
             "use this machine's copies. To leave one out, list it in Source(exclude=[...]) or "

@@ -1,11 +1,12 @@
 """The files of an application that its `.gitignore` names."""
 
+import re
 import shutil
 import subprocess
 
 import pytest
 
-from paxos_ray import Source
+from paxos_ray import InvalidClass, Source
 from paxos_ray.durable.source.selection import select_files
 from paxos_ray.machines.pickling import user_modules
 from tests.durable.source.pinned import orders
@@ -21,15 +22,36 @@ PROJECT = orders("import local_settings") | {
 
 @pytest.fixture
 def select(project, caplog):
-    """Returns the names of the deployed files, and those that the warning calls ignored."""
+    """Returns the names of the deployed files, and those that are reported as ignored.
+
+    Nothing is deployed if the latter are data files.
+    """
 
     def select(files, **options):
         caplog.clear()
-        contents = select_files(project.release(orders() | files).Order, Source(**options)).contents
+        cls = project.release(orders() | files).Order
+        try:
+            contents = select_files(cls, Source(**options)).contents
+        except InvalidClass as error:
+            return set(), re.search(r"names them: (.*?)\. ", str(error))[1].split(", ")
         warned = [each.args[1] for each in caplog.records if "although" in each.msg]
         return set(contents), warned[0].split(", ") if warned else []
 
     return select
+
+
+def test_an_ignored_data_file_must_be_named(select):
+    files = {".gitignore": "token.json", "shop/token.json": "{}"}
+    assert select(files) == (set(), ["shop/token.json"])
+    code = {"shop/__init__.py", "shop/orders.py"}
+    assert select(files, exclude="token.json") == (code, [])
+    assert select(files, include="shop/token.json") == ({*code, "shop/token.json"}, [])
+
+
+def test_generated_modules_are_deployed(select):
+    generated = {"shop/order_pb2.py": "", "shop/order_pb2.pyi": ""}
+    deployed, _ = select(generated | {".gitignore": "*_pb2.*"})
+    assert deployed > generated.keys()
 
 
 def test_settings_are_named_and_a_key_is_left_out(select, caplog):
@@ -84,8 +106,9 @@ def test_including_an_ignored_folder_names_its_files_but_not_its_keys(select, in
 def test_a_key_is_known_by_its_content(select, name, content, is_key):
     files = {f"shop/{name}": content, f"shop/tracked/{name}": content}
     deployed, named = select(files | {"shop/.gitignore": f"/{name}"})
-    assert deployed >= {f"shop/tracked/{name}"}
-    assert (f"shop/{name}" not in deployed, not named) == (is_key, is_key)
+    assert named == ([] if is_key else [f"shop/{name}"])
+    if is_key:
+        assert deployed & files.keys() == {f"shop/tracked/{name}"}
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="it is compared with git")
@@ -99,7 +122,7 @@ def test_the_rules_match_git(select, project):
     names = "a.json", "b.json", "keep.json", "top.txt", "a.txt", "c.txt"
     folders = "shop", "shop/inner", "shop/out", "shop/all", "shop/media"
     named = []
-    for name in names:  # in parts, since the warning shortens a long list
+    for name in names:  # in parts, since the error shortens a long list
         files = {f"{folder}/{name}": "" for folder in folders}
         named += select(rules | files | {"shop/inner/out": ""})[1]
         ask = "git", "-c", "core.excludesFile=", "ls-files", "-oi", "--exclude-standard"

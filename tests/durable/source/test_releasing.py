@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray import Source
+from paxos_ray import InvalidClass, Source
 from paxos_ray.durable.source import releasing, selection
 from tests.durable.source.pinned import orders
 
@@ -34,6 +34,15 @@ def test_a_group_keeps_a_key_that_it_has(release, caplog):
     assert "names them: shop/account.json. " in caplog.text
     assert "outside: shop/other.json. " in caplog.text
     assert release({}, name="new").source != first.source
+
+
+def test_only_new_code_must_name_its_ignored_data(release):
+    first = release(orders() | {"shop/token.json": "{}"})
+    assert release({".gitignore": "token.json"}).version == 1
+    with pytest.raises(InvalidClass, match=r"shop/token\.json.*exclude"):
+        release(orders(result="2"))
+    assert release({}, Source(exclude="token.json")).source != first.source
+    assert release(orders(), Source()).version == 2  # an outdated program still starts
 
 
 def test_metadata_does_not_make_an_earlier_deployment_new_code(release, monkeypatch, caplog):
