@@ -44,6 +44,12 @@ _KILL_INTERVAL_S = 0.01
 # -- the watcher's files ----------------------------------------------------------------------
 
 
+def is_interactive() -> bool:
+    """Return whether this process is a Python shell or a notebook."""
+    # IPython also sets `sys.ps1`, and `code.interact` leaves it behind.
+    return hasattr(sys, "ps1") and not hasattr(sys.modules.get("__main__"), "__file__")
+
+
 def anonymous_file() -> int:
     """Open a new anonymous file, in memory if possible. Raises `OSError`."""
     if LINUX:

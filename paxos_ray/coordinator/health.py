@@ -27,7 +27,6 @@ from paxos_ray.machines.level import LEVEL
 from paxos_ray.machines.values.reprs import byte_size
 from paxos_ray.wire.events import (
     LOST_COORDINATOR,
-    VARIABLE_CONFLICT,
     Alarm,
     AlarmKind,
     counted,
@@ -218,8 +217,6 @@ def _program_alarms(report: IslandReport) -> Iterator[Alarm]:
         kind: AlarmKind = "other"
         if name == LOST_COORDINATOR:
             kind = "coordinator_lost"
-        elif name.startswith(VARIABLE_CONFLICT):
-            kind = "variable_conflict"
         elif name in map(start_alarm_name, report.groups):
             kind = "group_not_started"
         yield Alarm(kind, name, line)

@@ -101,7 +101,8 @@ class IslandActors(IslandObjects):
             correction: Whether a changed function replaces the migration with the same name, for
                 actors that have not run it yet. Defaults to False.
             downgrade: Whether to deploy `cls` even if newer code has replaced it. Defaults to
-                False, which keeps the newer code.
+                False, which keeps the newer code. It also lets a process replace `args` or `kwargs`
+                that it has passed with the same code.
             adopt_environment: Whether the hosts switch to this job's `runtime_env`, namespace and
                 output even if the code and `ray_options` are already known. Defaults to False, in
                 which case they keep their current ones.
@@ -143,11 +144,16 @@ class IslandActors(IslandObjects):
             A handle to the group. Index it with a key to get an actor.
 
         Raises:
-            InvalidClass: The class is invalid, or a host cannot load it.
+            InvalidClass: The class is invalid, a host cannot load it, or it would store a pydantic
+                secret or a data file that Git ignores.
+            AlreadyDeployed: This process has deployed the same code with other `args` or `kwargs`.
+                An embedded island, a shell or a notebook replaces them instead, with a warning.
             MigrationChanged: A known migration has different code and `correction` is not set, its
                 function is passed only under a new name, or a new migration is listed before it.
-            InvalidArgument: An option is invalid, or requires `cls`.
-            InvalidArguments: `args` or `kwargs` cannot be passed to the constructor.
+            InvalidArgument: An option is invalid or requires `cls`, or `env_file` would change a
+                variable for another group whose hosts share this process.
+            InvalidArguments: `args` or `kwargs` cannot be passed to the constructor, or contain a
+                pydantic secret.
             TooLarge: The deployment is too large.
             WrongKind: The name belongs to a different kind of object.
             UnknownObject: `cls` was omitted, and the group does not exist.

@@ -113,7 +113,7 @@ class EmbeddedHosts(HostsWithRay, ProgramHosts):
 
     def alarms(self, groups: Collection[str]) -> dict[str, str]:
         """Return these groups' process-local alarms, by name."""
-        return {**self._starts.alarms(groups), **self.variables.report_conflicts(groups)}
+        return self._starts.alarms(groups)
 
     def start_all(self) -> None:
         """Start the hosts of all groups."""

@@ -8,7 +8,7 @@ from typing import Any, override
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.client.tracing import active_api
 from paxos_ray.durable.island_actors import HostIsland
-from paxos_ray.embedding.program import finish_running_work, is_interactive
+from paxos_ray.embedding.program import finish_running_work
 from paxos_ray.embedding.running import RunningIsland
 from paxos_ray.embedding.single_node import SingleNodeIsland
 from paxos_ray.island.island import Island, embedded_islands
@@ -17,6 +17,7 @@ from paxos_ray.machines.classes.running_method import in_replicated_method, refu
 from paxos_ray.machines.values.checks import Duration, flag
 from paxos_ray.storage.archives.writer import TAKEOVER_ADVICE, is_takeover
 from paxos_ray.storage.paths import PathName
+from paxos_ray.system import is_interactive
 from paxos_ray.wire.errors import IslandShutDown, StorageError, TimedOut
 from paxos_ray.wire.signing import credentials_of
 

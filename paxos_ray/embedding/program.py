@@ -18,6 +18,7 @@ from paxos_ray.embedding.running import RunningIsland, live_islands
 from paxos_ray.fork_safety import ForkStep, on_fork
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.database import keep_inherited, keep_open_at_exit
+from paxos_ray.system import is_interactive
 
 EXIT_TIMEOUT_S = 2.0
 """How long islands may delay exit, not counting grace periods and the failure log."""
@@ -123,12 +124,6 @@ def _on_signal(number: int) -> None:
         for island in _started_islands():
             island.shutdown.state.signal_times.append(real_time.monotonic())
     _note_stopping(is_likely=not is_reload)
-
-
-def is_interactive() -> bool:
-    """Return whether this is a shell or notebook, where Ctrl-C returns to the prompt."""
-    # IPython also sets `sys.ps1`, and `code.interact` leaves it behind.
-    return hasattr(sys, "ps1") and not hasattr(sys.modules.get("__main__"), "__file__")
 
 
 def _end_hold(notice: object) -> None:

@@ -251,7 +251,6 @@ AlarmKind = Literal[
     "slots_without_host",
     "environment_lost",
     "group_not_started",
-    "variable_conflict",
     "head_unreachable",
     "coordinator_lost",
     "link_broken",
@@ -304,9 +303,6 @@ UNREACHABLE_HEAD: Final = "the unreachable head"
 # `IslandReport.program_alarms` identifies these three kinds only by name.
 
 LOST_COORDINATOR: Final = "the lost coordinator"
-
-VARIABLE_CONFLICT: Final = "the variables of the actors"
-"""The prefix of the name. The two groups follow."""
 
 
 def disk_alarm_name(address: str) -> str:

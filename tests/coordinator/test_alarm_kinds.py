@@ -75,7 +75,6 @@ CASES = [
         for kind, name in {
             "coordinator_lost": "the lost coordinator",
             "group_not_started": "the actors 'carts' without a host",
-            "variable_conflict": "the variables of the actors 'carts' and 'mail'",
             "other": "an alarm from a later release",
         }.items()
     ),

@@ -400,23 +400,6 @@ def test_check_runs_compares_pending_creations_with_the_new_constructor(tallies)
     assert "unit" in call.error
 
 
-def test_deploying_a_class_again_with_other_arguments_warns(island, caplog):
-    class Other(Tally):
-        def reset(self) -> None:
-            self.total = 0
-
-    def warnings() -> int:
-        return sum("create(key" in message for message in caplog.messages)
-
-    for name, cls, stride in [("a", Tally, 2), ("a", Tally, 2), ("b", Tally, 3), ("b", Other, 4)]:
-        island.actors(name, cls, args=(stride,))
-    island.retire("b")
-    island.actors("b", Other, args=(5,))
-    assert warnings() == 0
-    island.actors("a", Tally, args=(3,))
-    assert warnings() == 1
-
-
 def test_an_old_log_replays_a_creation_as_an_error(island, monkeypatch):
     monkeypatch.setattr(Feature, "CREATED_ACTORS", LEVEL + 1)
     tallies = island.actors("tallies", Tally, args=(1,))

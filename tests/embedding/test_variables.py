@@ -121,27 +121,44 @@ def test_a_file_can_be_added_to_unchanged_code(env_file, embed):
 
 
 @pytest.mark.parametrize("other_island", ["shop", "lab"])
-def test_different_values_raise_an_alarm_until_they_agree(env_file, embed, caplog, other_island):
-    island = embed()
-    island.actors("trials", Till, env_file=env_file(TRIAL))
-    for _ in range(2):
-        embed(other_island).actors("tills", Till, env_file=env_file(LIVE))
-    (alarm,) = island.status().alarms
-    assert all(word in alarm for word in ("'trials'", "'tills'", "TILL_KEY"))
-    assert "TILL_REGION" not in alarm
-    assert caplog.messages.count(alarm) == 1
-
-    island.actors("trials", Till, env_file=env_file(LIVE))
-    assert not island.status().alarms
+def test_a_different_value_is_rejected(env_file, embed, other_island):
+    trials = embed().actors("trials", Till, env_file=env_file(TRIAL))
+    island = embed(other_island)
+    with pytest.raises(paxos_ray.InvalidArgument, match=r"'tills'.*TILL_KEY.*'trials'") as raised:
+        island.actors("tills", Till, env_file=env_file(LIVE))
+    assert not any(word in str(raised.value) for word in ("TILL_REGION", LIVE, TRIAL))
+    assert "tills" not in island.objects()
+    assert trials["a"].key() == "trial"
+    assert island.actors("tills", Till, env_file=env_file(TRIAL))["a"].key() == "trial"
 
 
-def test_a_file_conflicts_with_a_value_from_the_program(monkeypatch, island, env_file):
+@pytest.fixture
+def exported(monkeypatch):
     monkeypatch.setenv("TILL_KEY", LIVE)
     monkeypatch.setenv("TILL_REGION", "north")
+
+
+@pytest.mark.parametrize("cls", [Till, None])
+def test_a_file_cannot_replace_an_exported_value_in_use(exported, island, env_file, cls):
+    till = island.actors("tills", cls)["b"]
+    assert till.key() == "live"
+    with pytest.raises(paxos_ray.InvalidArgument, match=r"'trials'.*TILL_KEY.*'tills'"):
+        island.actors("trials", Till, env_file=env_file(TRIAL))
+    assert till.key() == "live"
+
+
+def test_a_group_does_not_start_while_its_exported_value_is_replaced(exported, island, env_file):
     island.actors("trials", Till, env_file=env_file(TRIAL))
-    island.actors("tills")["b"].key()
-    (alarm,) = island.status().alarms
-    assert "'trials'" in alarm and "'tills'" in alarm
+    with pytest.raises(paxos_ray.InvalidClass, match="another group's env file sets TILL_KEY"):
+        island.actors("tills", Till)
+    signal_blocked_run(island)
+
+
+def test_a_removed_line_is_not_supplied_by_another_group(island, env_file, tmp_path):
+    island.actors("trials", Till, env_file=env_file(TRIAL))
+    (tmp_path / "short.env").write_text("TILL_REGION=north")
+    with pytest.raises(paxos_ray.InvalidClass, match="another group's env file sets TILL_KEY"):
+        island.actors("tills", Till, env_file=tmp_path / "short.env")
 
 
 def test_equal_rotated_and_retired_values_are_no_conflict(env_file, embed, caplog):
@@ -155,21 +172,23 @@ def test_equal_rotated_and_retired_values_are_no_conflict(env_file, embed, caplo
     assert "TILL_KEY" not in caplog.text
 
 
-def test_a_test_island_warns_about_different_values(env_file, caplog):
+def test_a_test_island_rejects_a_different_value(env_file):
     with testing.island() as island:
         island.actors("trials", Till, env_file=env_file(TRIAL))
-        island.actors("tills", Till, env_file=env_file(LIVE))
-    assert all(word in caplog.text for word in ("'trials'", "'tills'", "TILL_KEY"))
+        island.actors("trials", Till)  # the variables persist
+        with pytest.raises(paxos_ray.InvalidArgument, match="TILL_KEY"):
+            island.actors("tills", Till, env_file=env_file(LIVE))
+    with testing.island() as island:
+        assert island.actors("tills", Till, env_file=env_file(LIVE))["a"].key() == "live"
 
 
-@pytest.mark.parametrize("value", [LIVE, TRIAL], ids=["same", "different"])
 @pytest.mark.parametrize("order", [1, -1])
-def test_islands_can_shut_down_in_any_order(env_file, embed, value, order):
-    islands = [(embed("shop"), LIVE), (embed("lab"), value)]
-    for island, key in islands:
-        island.actors("tills", Till, env_file=env_file(key))
-    (first, _), (last, key) = islands[::order]
+def test_islands_can_shut_down_in_any_order(env_file, embed, order):
+    islands = [embed("shop"), embed("lab")]
+    for island in islands:
+        island.actors("tills", Till, env_file=env_file(LIVE))
+    first, last = islands[::order]
     first.shutdown()
-    assert os.environ.get("TILL_KEY") == key
+    assert os.environ.get("TILL_KEY") == LIVE
     last.shutdown()
     assert os.environ.get("TILL_KEY") is None

@@ -1,11 +1,10 @@
 """Tracks which group each environment variable is meant for, when hosts share a process.
 
 On Ray, each group has its own processes. On embedded and test islands, all groups read the same
-`os.environ`, so one group's env file can overwrite a variable of another group, or appear to supply
-one that is missing. Values are secrets: they are compared in memory and never logged.
+`os.environ`, so one group's env file must not overwrite a variable of another group, or appear to
+supply one that is missing. Values are secrets: they are compared in memory and never logged.
 """
 
-import logging
 import os
 import threading
 from collections.abc import Collection, Iterable, Mapping
@@ -13,9 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 
 from paxos_ray.fork_safety import module_lock
-from paxos_ray.wire.events import VARIABLE_CONFLICT
-
-log = logging.getLogger("paxos_ray")
+from paxos_ray.wire.errors import InvalidArgument
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +26,7 @@ class _Assignment:
 
 
 _assignments: dict[str, list[_Assignment]] = {}  # keyed by name, oldest first, for all islands
+_islands: list[GroupVariables] = []
 _lock = module_lock(globals(), "_lock", threading.RLock)
 
 
@@ -39,14 +37,15 @@ class GroupVariables:
         self._lifetime = lifetime
         # Keyed by group and name. None means that the group relies on the program's own value.
         self._expected: dict[str, dict[str, str | None]] = {}
-        self._logged: dict[str, object] = {}
+        self.deploy_lock = threading.Lock()
+        """Held from `assign` until the group exists, so that it is not mistaken for retired."""
+        _islands.append(self)
+        lifetime.callback(_islands.remove, self)
 
     def missing(self, group: str, required: Iterable[str]) -> list[str]:
-        """Return the required names that neither the program nor the group's env file set."""
+        """Return the required names whose values come from neither the program nor the group."""
         expected = self._expected.get(group, {})
-        return [
-            name for name in required if expected.get(name) is None and _program_value(name) is None
-        ]
+        return [name for name in required if expected.get(name) is None and not _is_exported(name)]
 
     def require(self, group: str, names: Iterable[str]) -> None:
         """Record that a group depends on exactly these variables."""
@@ -57,10 +56,17 @@ class GroupVariables:
         """Record a stored group's variables, unless the program has deployed it."""
         self._expected.setdefault(group, dict.fromkeys(names))
 
-    def assign(self, group: str, values: Mapping[str, str]) -> None:
-        """Set the variables from a group's env file until the island shuts down."""
-        self._expected[group] = {**self._expected.get(group, {}), **values}
+    def assign(self, group: str, values: Mapping[str, str], groups: Collection[str]) -> None:
+        """Set the variables from a group's env file until the island shuts down.
+
+        `groups` lists the island's groups. Raises `InvalidArgument` if one of them, or a group of
+        another island in this process, needs a different value.
+        """
         with _lock:
+            for retired in self._expected.copy().keys() - groups:
+                del self._expected[retired]
+            self._refuse_conflicts(group, values)
+            self._expected[group] = {**self._expected.get(group, {}), **values}
             for name, value in values.items():
                 assignment = _Assignment(self, group, value, _program_value(name))
                 earlier = _assignments.get(name, [])
@@ -70,26 +76,18 @@ class GroupVariables:
                 _assignments[name] = [*others, assignment]
                 os.environ[name] = value
 
-    def report_conflicts(self, groups: Collection[str]) -> dict[str, str]:
-        """Return alarms, by name, for the groups that see another group's values.
-
-        Logs each alarm the first time.
-        """
-        alarms = {}
-        for group in groups:
-            for other, names in self._overwritten(group).items():
-                alarms[f"{VARIABLE_CONFLICT} {group!r} and {other}"] = (
-                    f"the actors {group!r} and {other} need different values for "
-                    f"{', '.join(names)}. They share a process, so both now get the values from "
-                    f"the env file of {other}. Use a different variable name for each group, or "
-                    "run the groups in separate processes or on Ray"
-                )
-        token = object()
-        for message in alarms.values():
-            first = self._logged.setdefault(message, token)  # atomic, so only one thread logs
-            if first is token:
-                log.warning("%s", message)
-        return alarms
+    def _refuse_conflicts(self, group: str, values: Mapping[str, str]) -> None:
+        for island in _islands.copy():
+            for other, expected in island._expected.copy().items():  # noqa: SLF001 - same class
+                needed = {n: os.environ.get(n) if v is None else v for n, v in expected.items()}
+                names = [name for name in values if needed.get(name) not in (None, values[name])]
+                if names and (island, other) != (self, group):
+                    place = "" if island is self else " of another island"
+                    raise InvalidArgument(
+                        f"the env file of the actors {group!r} would change {', '.join(names)} "
+                        f"for the actors {other!r}{place}, which share this process. Nothing was "
+                        "deployed. Use a different variable name for each group"
+                    )
 
     def _restore(self, name: str) -> None:
         """Hand a variable back to another island or the program, unless the program changed it."""
@@ -105,18 +103,6 @@ class GroupVariables:
             else:
                 os.environ[name] = value
 
-    def _overwritten(self, group: str) -> dict[str, list[str]]:
-        """Return a group's overwritten variables, keyed by a description of the other group."""
-        overwritten: dict[str, list[str]] = {}
-        for name, value in self._expected.get(group, {}).items():
-            current = _current_assignment(name)
-            if current is None or (current.owner, current.group) == (self, group):
-                continue
-            if current.value != (current.program_value if value is None else value):
-                place = "" if current.owner is self else " on another island"
-                overwritten.setdefault(f"{current.group!r}{place}", []).append(name)
-        return overwritten
-
 
 class SharedEnvironment:
     """A base class for `Hosts` that run as threads of this process."""
@@ -124,8 +110,20 @@ class SharedEnvironment:
     variables: GroupVariables
 
 
-def describe_missing(group: str, names: Iterable[str]) -> str:
+def overridden(names: Iterable[str]) -> list[str]:
+    """Return those of the `missing` variables that another group's env file has set."""
+    return [name for name in names if _current_assignment(name) is not None]
+
+
+def describe_missing(group: str, names: Collection[str]) -> str:
     """Return the alarm and error message for a group whose required variables are not set."""
+    if taken := overridden(names):
+        return (
+            f"the actors {group!r} cannot start, because another group's env file sets "
+            f"{', '.join(taken)} in this process. Pass the class with an env_file that has the "
+            "same values, or use a different variable name for each group. If they are no longer "
+            "needed, pass adopt_environment=True with the current env_file, or with env_file=[]"
+        )
     return (
         f"the actors {group!r} cannot start without the variables {', '.join(names)}, so their "
         "work waits. These came from an env file, and the island does not store values. Pass the "
@@ -140,6 +138,12 @@ def _current_assignment(name: str) -> _Assignment | None:
         if assignments and assignments[-1].value == os.environ.get(name):
             return assignments[-1]
         return None
+
+
+def _is_exported(name: str) -> bool:
+    """Return whether a variable has a value from the program, which no env file has changed."""
+    with _lock:
+        return name in os.environ and os.environ[name] == _program_value(name)
 
 
 def _program_value(name: str) -> str | None:

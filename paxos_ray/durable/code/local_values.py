@@ -1,4 +1,4 @@
-"""Handles process-local values, such as clients and locks, in a pickled class.
+"""Handles process-local values, such as clients, locks and secrets, in a pickled class.
 
 An embedded island's hosts run the program's live class, so such values are no reason to reject the
 class. The stored pickle refers to each value by its global variable instead. When an earlier
@@ -26,9 +26,13 @@ _CODE: Final = (type, FunctionType, ModuleType, CellType)
 
 
 class LocalValues:
-    """Finds unpicklable values while `cls` is being pickled."""
+    """Finds unpicklable values while `cls` is being pickled.
 
-    def __init__(self, cls: type) -> None:
+    With `omits_secrets`, a value that contains a secret counts as unpicklable.
+    """
+
+    def __init__(self, cls: type, omits_secrets: bool) -> None:
+        self._omits_secrets = omits_secrets
         self.unnamed: list[type] = []
         """The types of unpicklable values that are not globals. These make the pickle
         unloadable.
@@ -53,6 +57,8 @@ class LocalValues:
         def without_code(part: Any) -> tuple[Any, ...] | None:
             if is_mock(part):
                 raise TypeError("a mock belongs to its test")
+            if self._omits_secrets and is_secret(part):
+                raise TypeError("a secret is not stored")
             if issubclass(type(part), _CODE) and part is not tuple:
                 return tuple, ()
             parts.append(part)
@@ -105,6 +111,18 @@ def is_mock(value: Any) -> bool:
     """Return whether a value was created by `unittest.mock`."""
     mock = sys.modules.get("unittest.mock")
     return mock is not None and issubclass(type(value), mock.NonCallableMock)
+
+
+def is_secret(value: Any) -> bool:
+    """Return whether a value is a pydantic secret that is not empty."""
+    return issubclass(type(value), secret_types()) and bool(value.get_secret_value())
+
+
+def secret_types() -> tuple[type, ...]:
+    """Return pydantic's secret types. Empty unless the program has imported pydantic."""
+    modules = map(sys.modules.get, ("pydantic.types", "pydantic.v1.types"))
+    names = "Secret", "SecretStr", "SecretBytes"
+    return tuple(getattr(each, name) for each in modules for name in names if hasattr(each, name))
 
 
 def _global_variables(preferred: str) -> dict[int, Key]:

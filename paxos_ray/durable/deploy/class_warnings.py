@@ -4,7 +4,7 @@ import decimal
 import inspect
 import logging
 import os
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -14,13 +14,11 @@ from paxos_ray.durable.code.deployment import functions_of
 from paxos_ray.durable.code.early_variables import early_variable_warnings
 from paxos_ray.durable.code.field_defaults import field_defaults_of
 from paxos_ray.durable.code.late_imports import second_copy_warnings
-from paxos_ray.durable.code.migrations import GivenMigrations
 from paxos_ray.durable.code.ray_features import ray_feature_warnings
 from paxos_ray.durable.code.ray_handles import HANDLE_ADVICE
 from paxos_ray.durable.code.shared_values import mutable_value_warnings
 from paxos_ray.durable.data.deployment_fields import INSTALLED_PART, Code
 from paxos_ray.durable.deploy.env_files import names_in
-from paxos_ray.durable.deploy.secret_warnings import argument_secret_warnings, code_secret_warnings
 from paxos_ray.durable.hosted import hosting_of
 from paxos_ray.durable.states.state_pickling import finalizer_warning, has_finalizer
 from paxos_ray.machines.classes.decorators import is_pinned, is_workflow
@@ -33,21 +31,13 @@ log = logging.getLogger("paxos_ray")
 _DOTENV_PATHS = ".env", "../.env"
 
 
-def warn_of_class(
-    name: str, cls: type, code: Code, variables: Collection[str] | None, migrations: GivenMigrations
-) -> None:
+def warn_of_class(name: str, cls: type, code: Code, variables: Collection[str] | None) -> None:
     """Log the warnings for deploying a class as the group `name`.
 
     `variables` lists the environment variables that hosts get from a `runtime_env`. None means that
     the hosts run the live class.
     """
     _log(name, _warnings(cls, code, variables))
-    _log(name, code_secret_warnings(cls, code, migrations.functions.values()))
-
-
-def warn_of_arguments(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-    """Log the warnings for the constructor's arguments, however the class is deployed."""
-    _log(name, argument_secret_warnings(args, kwargs))
 
 
 def warn_of_dotenv(name: str, variables: Collection[str]) -> None:

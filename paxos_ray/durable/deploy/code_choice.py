@@ -14,6 +14,7 @@ from paxos_ray.durable.code.local_values import (
     leaving_out,
 )
 from paxos_ray.durable.data.deployment_fields import Code, Deployment, SourceRecord, source_of
+from paxos_ray.durable.deploy import stored_secrets
 from paxos_ray.durable.source.loading import note_imported_source
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
@@ -21,7 +22,7 @@ from paxos_ray.durable.source.releasing import SourceRelease
 from paxos_ray.durable.source.search_path import forget_earlier_versions
 from paxos_ray.durable.source.selection import has_source
 from paxos_ray.machines.classes.decorators import is_pinned
-from paxos_ray.machines.classes.deployed_class import companion_classes
+from paxos_ray.machines.classes.deployed_class import PYTHON, companion_classes
 from paxos_ray.machines.errors import InvalidClass, TooLarge
 from paxos_ray.machines.pickling.applications import current_application
 from paxos_ray.machines.pickling.by_value import pack_class
@@ -121,19 +122,41 @@ class CodeChoice(NamedTuple):
 
     def _pickled(self) -> Code:
         is_copied = not self.is_for_program
-        return deployment.describe_code(self.cls, self.args, self.kwargs, is_copied)
+        code = deployment.describe_code(self.cls, self.args, self.kwargs, is_copied)
+        classes = stored_secrets.pickled_classes(self.cls, code)
+        secrets = stored_secrets.secrets_in(classes)
+        if not secrets or self._was_deployed(code, secrets):
+            return code
+        if is_copied:
+            raise stored_secrets.secret_error(classes)
+        raise deployment.CannotPickle(f"{self.cls.__qualname__} uses a secret")
+
+    def _was_deployed(self, code: Code, secrets: list[Any]) -> bool:
+        """Return whether the group has already stored this code with its secrets."""
+        if (current := self.current) is None:
+            return False
+        version = deployment.stored_version(current, code, self.cls, self.args, self.kwargs)
+        if version in current["former"]:
+            return True
+        # Another Python's fingerprints differ even for the same code.
+        if version != current["fingerprint"] and current["python"] == PYTHON:
+            return False
+        others = (packed for _, _, packed in (*current["companions"], *current.get("related", ())))
+        return stored_secrets.are_stored(secrets, b"".join((current["code"], *others)))
 
     def _without_local_values(self, may_use_source: bool, warns: bool) -> Code | None:
-        """Pickle the class without its unpicklable values.
+        """Pickle the class without its unpicklable values and its secrets.
 
         Returns None if that does not help or if source would work better: pinned runs need a
         loadable pickle, and arguments and results are pickled with their classes.
         """
-        values = LocalValues(self.cls)
-        try:
-            with leaving_out(values):
+        # Code that was deployed with its secrets keeps them, or it would count as changed.
+        for omits_secrets in False, True:
+            values = LocalValues(self.cls, omits_secrets)
+            with suppress(deployment.CannotPickle), leaving_out(values):
                 code = self._pickled()
-        except deployment.CannotPickle:
+                break
+        else:
             return None
         if may_use_source and (values.unnamed or _has_unpicklable_records(self.cls)):
             return None

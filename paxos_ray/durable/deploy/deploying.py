@@ -12,7 +12,7 @@ got there first. The second stage then restarts and usually finds nothing left t
 
 import secrets
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, NamedTuple, cast
 
 from paxos_ray.client.client import Client
@@ -24,6 +24,7 @@ from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.group_variables import SharedEnvironment
 from paxos_ray.durable.code.program_code import ProgramCode
+from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import (
     Code,
     Deployment,
@@ -32,7 +33,6 @@ from paxos_ray.durable.data.deployment_fields import (
 )
 from paxos_ray.durable.deploy import plans
 from paxos_ray.durable.deploy.class_warnings import (
-    warn_of_arguments,
     warn_of_class,
     warn_of_dotenv,
     warn_of_fields,
@@ -45,7 +45,7 @@ from paxos_ray.durable.deploy.environment import (
     with_environment,
     with_variables,
 )
-from paxos_ray.durable.deploy.other_arguments import warn_of_other_arguments
+from paxos_ray.durable.deploy.other_arguments import PassedArguments
 from paxos_ray.durable.deploy.plans import DeployRequest, Group, Plan, read_group
 from paxos_ray.durable.deploy.retention import warn_of_shorter_times, with_inherited_times
 from paxos_ray.durable.deploy.settings import checked_settings, with_class_options
@@ -143,6 +143,11 @@ class _Deployer:
         name = self._name
         before = read_group(client, name)
         code, files = self._describe(before, limit_s)
+        with HomeClientScope(client):
+            arguments = PassedArguments.of(self._wanted, code)
+        migrations = self._wanted.migrations
+        if before is not None and (migrations.is_implied or not migrations.downgrade):
+            arguments.check(name, before.id, is_embedded=self._own_hosts is not None)
         variables = self._variables_of_hosts(before)
         # `.env` files are not deployed, so hosts on a cluster do not get their variables.
         may_lack_dotenv = files is not None and client.link.hosts.environments is not None
@@ -154,7 +159,7 @@ class _Deployer:
         deadline = Deadline(HOSTS_TIMEOUT_S if limit_s is None else limit_s)
         while True:
             # Another program may win the race, possibly with the same code.
-            with suppress(AlreadyDeployed, OutcomeUnknown):
+            with suppress(AlreadyDeployed, OutcomeUnknown), self._variable_lock():
                 written = self._write(code, files, deadline)
                 break
 
@@ -170,7 +175,7 @@ class _Deployer:
                 self._undo_scaling(before.summary)
             raise
         described = about(client, name, fresh=True)  # so that handles see the new methods
-        warn_of_other_arguments(name, self._wanted, code, described)
+        arguments.remember(described["id"])
         return actors
 
     # -- describing the class -------------------------------------------------------------------
@@ -212,11 +217,9 @@ class _Deployer:
 
     def _warn_of_mistakes(self, code: Code, files: SourceFiles | None, variables: set[str]) -> None:
         wanted = self._wanted
-        with HomeClientScope(self._client):
-            if files is None:
-                of_other_processes = None if self._own_hosts else variables
-                warn_of_class(self._name, wanted.cls, code, of_other_processes, wanted.migrations)
-            warn_of_arguments(self._name, wanted.args, wanted.kwargs)
+        if files is None:
+            with HomeClientScope(self._client):
+                warn_of_class(self._name, wanted.cls, code, None if self._own_hosts else variables)
         warn_of_fields(self._name, wanted.cls)
         warn_of_ray_features(self._name, self._given_class)
 
@@ -241,9 +244,9 @@ class _Deployer:
                 return _Written(group.version, has_changed=False)
         new = self._new_deployment(group, code, deadline)
         hosts = self._new_number_of_hosts(group)
+        self._set_variables(new or (group.deployment if group else {}))
         if new is not None and files is not None:
             upload(client, name, files)  # first, since a full island rejects it
-        self._set_variables(new or (group.deployment if group else {}))
         self._offer_code(code)
         # Declare limits before the code that needs them, unless the group does not exist yet.
         if group is not None:
@@ -306,16 +309,28 @@ class _Deployer:
         change = change_of(self._name, Store.deploy, id, replaced, stored, hosts)
         return call_store(self._client, change, TIMEOUT_S)
 
+    def _variable_lock(self) -> AbstractContextManager[object]:
+        """Return the lock to hold from `_set_variables` until the group exists."""
+        hosts = self._client.link.hosts
+        if isinstance(hosts, SharedEnvironment) and self._wanted.variable_values:
+            return hosts.variables.deploy_lock
+        return nullcontext()
+
     def _set_variables(self, deployment: Mapping[str, Any]) -> None:
-        """Set the env file variables in this process if the hosts run in it as threads."""
+        """Set the env file variables in this process if the hosts run in it as threads.
+
+        Raises `InvalidArgument` if another group needs a different value.
+        """
         hosts = self._client.link.hosts
         if not isinstance(hosts, SharedEnvironment):
             return
         values = self._wanted.variable_values
-        hosts.variables.require(self._name, required_variables_of(deployment))
         if values:
-            hosts.variables.assign(self._name, values)
-            hosts.variables.report_conflicts(call_store(self._client, ALL_SUMMARIES, TIMEOUT_S))
+            groups = call_store(self._client, ALL_SUMMARIES, TIMEOUT_S)
+            hosts.variables.assign(self._name, values, groups)
+        # A test island's deployments do not list their variables.
+        if isinstance(hosts, ProgramHosts) or self._wanted.adopt_environment:
+            hosts.variables.require(self._name, {*required_variables_of(deployment), *values})
 
     def _offer_code(self, code: Code) -> None:
         """Make any in-process hosts run the live class instead of a copy."""

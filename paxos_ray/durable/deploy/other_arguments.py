@@ -1,40 +1,58 @@
-"""Warns a program that deploys one class twice, as if each deployment constructed one actor."""
+"""Stops a program that deploys one class twice, as if each deployment constructed one actor."""
 
 import logging
-from typing import NamedTuple
+from typing import NamedTuple, Self
+from weakref import ref
 
-from paxos_ray.durable.data.deployment_fields import About, Code, is_explicit
+from paxos_ray.durable.code.code_reader import digest_of
+from paxos_ray.durable.data.deployment_fields import Code, is_explicit
 from paxos_ray.durable.deploy.plans import DeployRequest
+from paxos_ray.machines.errors import AlreadyDeployed
+from paxos_ray.system import is_interactive
 
 log = logging.getLogger("paxos_ray")
 
-_WARNING = (
-    "this process deployed the actors %r again with the same code and different constructor "
-    "arguments. They replace the earlier ones for every actor that does not exist yet. To give "
-    "each actor its own arguments, use create(key, …)"
-)
 
+class PassedArguments(NamedTuple):
+    """A class, the digests of its code with and without values, and that of its arguments."""
 
-class _Passed(NamedTuple):
-    """A class's code without its values, its arguments, and the group's resulting fingerprint."""
-
-    outline: str
-    arguments: int  # a hash of their pickle
+    cls: ref[type]
     fingerprint: str
+    outline: str
+    digest: str | None
+    """None if the group does not create actors automatically."""
+
+    @classmethod
+    def of(cls, wanted: DeployRequest, code: Code) -> Self:
+        """Describe a request whose class has this `code`."""
+        arguments = tuple(wanted.args), sorted(wanted.kwargs.items())
+        digest = None if is_explicit(wanted.args) else digest_of(arguments, deep_classes=False)
+        return cls(ref(wanted.cls), code["fingerprint"], code["outlines"][-1], digest)
+
+    def remember(self, group_id: str) -> None:
+        """Record that this process has deployed the group with these arguments."""
+        _latest[group_id] = self
+
+    def check(self, name: str, group_id: str, is_embedded: bool) -> None:
+        """Raise `AlreadyDeployed` if only the arguments differ from this process's last ones.
+
+        In a notebook or on an embedded island, that may be an edit, so it only logs a warning.
+        """
+        earlier = _latest.get(group_id, self)
+        is_same = earlier.fingerprint == self.fingerprint or earlier.digest == self.digest
+        if is_same or None in (earlier.digest, self.digest):
+            return
+        # The outline also covers the code in the arguments.
+        if earlier.cls() is not self.cls() and earlier.outline != self.outline:
+            return
+        message = (
+            f"this process has already deployed the actors {name!r} with the same code and other "
+            "constructor arguments. A group has one set of arguments, for all actors that do not "
+            "exist yet. To give each actor its own, use create(key, …)"
+        )
+        if not is_embedded and not is_interactive():
+            raise AlreadyDeployed(f"{message}. To replace them, pass downgrade=True")
+        log.warning("%s", message)
 
 
-_latest: dict[str, _Passed] = {}  # by group ID
-
-
-def warn_of_other_arguments(name: str, wanted: DeployRequest, code: Code, group: About) -> None:
-    """Warn if only the arguments have changed since this process last deployed the group."""
-    earlier = _latest.pop(group["id"], None)
-    if is_explicit(wanted.args):
-        return
-    passed = _Passed(code["outlines"][-1], hash(code["arguments"]), group["fingerprint"])
-    _latest[group["id"]] = passed
-    if earlier is None or earlier.outline != passed.outline:
-        return
-    # Equal arguments can have different pickles, but then the fingerprint stays the same.
-    if earlier.arguments != passed.arguments and earlier.fingerprint != passed.fingerprint:
-        log.warning(_WARNING, name)
+_latest: dict[str, PassedArguments] = {}  # by group ID

@@ -23,7 +23,14 @@ from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
 from paxos_ray.durable.code.migrations import GivenMigrations
 from paxos_ray.durable.code.program_hosts import ProgramHosts
-from paxos_ray.durable.data.deployment_fields import Code, Deployed, Deployment, source_of
+from paxos_ray.durable.data.deployment_fields import (
+    Code,
+    Deployed,
+    Deployment,
+    Migration,
+    Withdrawn,
+    source_of,
+)
 from paxos_ray.durable.deploy.bare_steps import refuse_bare_steps
 from paxos_ray.durable.deploy.class_warnings import (
     warn_of_loops,
@@ -31,6 +38,12 @@ from paxos_ray.durable.deploy.class_warnings import (
 from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_source
 from paxos_ray.durable.deploy.env_files import Variables
 from paxos_ray.durable.deploy.settings import checked_settings
+from paxos_ray.durable.deploy.stored_secrets import (
+    are_stored,
+    refuse_secret_arguments,
+    secret_error,
+    secrets_in,
+)
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.source.options import Source
 from paxos_ray.durable.source.pieces import SourceFiles
@@ -248,14 +261,41 @@ def successor(
     """
     current = None if group is None else group.deployment
     # Code that the group has run before must keep deploying, or its open runs would be stranded.
-    if current is None or code["fingerprint"] not in (current["fingerprint"], *current["former"]):
+    known = () if current is None else (current["fingerprint"], *current["former"])
+    is_new_code = code["fingerprint"] not in known
+    if is_new_code:
         refuse_bare_steps(wanted.cls)
     failed_migrations = () if group is None else group.summary["failed migrations"]
     settings = wanted.deployed_settings
     with HomeClientScope(client):
-        return deployment.successor(
+        if is_new_code:
+            # Another Python's fingerprints differ even for the same code.
+            is_comparable = current is None or current["python"] == code["python"]
+            stored = b"" if current is None or is_comparable else current["arguments"]
+            refuse_secret_arguments(wanted.args, wanted.kwargs, stored)
+        new = deployment.successor(
             current, wanted.cls, code, settings, wanted.migrations, failed_migrations
         )
+        if new is not None and source_of(code) is None:
+            _refuse_secret_migrations(current, new, wanted.migrations)
+    return new
+
+
+def _refuse_secret_migrations(
+    current: Deployment | None, new: Deployment, given: GivenMigrations
+) -> None:
+    """Raise `InvalidClass` if a migration would add a secret to those in the stored ones."""
+    stored = b"".join(_packed_migrations(current or {}))
+    added = b"".join(_packed_migrations(new))
+    for function in given.functions.values():
+        for secret in secrets_in(function):
+            if are_stored([secret], added) and not are_stored([secret], stored):
+                raise secret_error([function])
+
+
+def _packed_migrations(fields: Mapping[str, Any]) -> list[bytes]:
+    withdrawn = [Withdrawn(*each).migration for each in fields.get("withdrawn migrations", ())]
+    return [Migration(*each).packed for each in (*fields.get("migrations", ()), *withdrawn)]
 
 
 def _refuse_stored_variables(variables: Variables, files: SourceFiles) -> None:

@@ -116,7 +116,8 @@ def test_a_reverted_commit_needs_downgrade(deploy, shop, project):
 
 def test_a_release_that_is_overtaken_fails(deploy, shop, monkeypatch):
     def overtake(_):
-        shop.actors("orders", sys.modules["till.orders"].Order, source=True, args=[5])
+        cls = sys.modules["till.orders"].Order
+        shop.actors("orders", cls, source=True, args=[5], downgrade=True)
 
     deploy()
     monkeypatch.setattr(Release, "check", overtake)

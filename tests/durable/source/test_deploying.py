@@ -228,7 +228,8 @@ def test_only_files_and_arguments_make_a_version(island, project, monkeypatch):
         monkeypatch.setenv("SHOP_KEY", key)
         shop = project.release({"shop/orders.py": SECRETS, "shop/prompt.txt": prompt})
         args = [(shop.Item(), shop.local, argument)]
-        versions.append(island.actors("o", shop.Order, source=True, args=args).status().version)
+        group = island.actors("o", shop.Order, source=True, args=args, downgrade=argument == 2)
+        versions.append(group.status().version)
     assert versions == [1, 1, 2, 3]
 
 

@@ -1,58 +1,82 @@
-"""Warns about pydantic secrets, which a deployment's pickles store in plain text."""
+"""Finds the pydantic secrets that a deployment's pickles would store in plain text."""
 
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from paxos_ray.durable.code.class_survey import NamedValue
-from paxos_ray.durable.code.process_values import reduce_fresh
+from paxos_ray.durable.code.local_values import is_secret, reduce_deployed, secret_types
 from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.classes.constant_finder import cells, defaults_of
+from paxos_ray.machines.errors import InvalidArguments, InvalidClass
 from paxos_ray.machines.pickling.by_value import pack_with_code
 from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.structural_digest import cell_content
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _CODE: Final = (type, FunctionType, ModuleType)
-_STORED: Final = "has a secret, which is stored in plain text in the island's files and backups"
+_STORED: Final = "has a secret, which the island's files and backups would contain in plain text"
 
 
-def argument_secret_warnings(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a warning for each constructor argument that contains a secret.
-
-    Arguments are stored even if the code is deployed from source.
-    """
+def refuse_secret_arguments(
+    args: Sequence[Any], kwargs: Mapping[str, Any], stored: bytes = b""
+) -> None:
+    """Raise `InvalidArguments` for a secret that the `stored` arguments do not already have."""
     named = {f"args[{index}]": value for index, value in enumerate(args)}
     named.update((f"kwargs[{name!r}]", value) for name, value in kwargs.items())
     for name, value in named.items():
-        if _secret_types() and _has_secret(_pickled_with(value, follows_code=False)):
-            yield f"`{name}` {_STORED}. Read it from the environment in the method that needs it"
+        if not are_stored(secrets_in(value, follows_code=False), stored):
+            raise InvalidArguments(
+                f"`{name}` {_STORED}. Read it from the environment in the method that needs it"
+            )
 
 
-def code_secret_warnings(
-    cls: type, code: Code, migrations: Iterable[Callable[..., Any]]
-) -> Iterator[str]:
-    """Yield a warning for each variable that pulls a secret into this code's pickles."""
-    if not _secret_types():
-        return
-    roots = [cls, *migrations]
+def secret_error(roots: list[Any]) -> InvalidClass:
+    """Return the error for classes or functions whose pickle has a secret."""
+    owners = _pickled_with(roots, follows_code=True)
+    names = (
+        name
+        for owner in owners
+        for value, name in _variables_of(owner)
+        if not isinstance(value, _CODE) and secrets_in(value, follows_code=False)
+    )
+    return InvalidClass(
+        f"{next(names, 'the code')} {_STORED}. Read it from the environment in the function that "
+        "needs it, or deploy with source=True"
+    )
+
+
+def pickled_classes(cls: type, code: Code) -> list[type]:
+    """Return the classes whose pickles are in `code`."""
+    classes = [cls]
     for module, name, _ in code["companions"] + code["related"]:
         with suppress(KeyError, AttributeError):  # the class was defined in a function
-            roots.append(attrgetter(name)(sys.modules[module]))
-    pickled = _pickled_with(roots, follows_code=True)
-    if not _has_secret(pickled):
-        return
-    variables = [variable for owner in pickled for variable in _variables_of(owner)]
-    variables += [NamedValue(each, "a migration") for each in roots]  # such as a `partial`
-    for value, name in variables:
-        if not isinstance(value, _CODE) and _has_secret(_pickled_with(value, follows_code=False)):
-            yield (
-                f"{name} {_STORED}. Deploy with source=True, so that each host reads the secret "
-                "from its own environment"
-            )
+            classes.append(attrgetter(name)(sys.modules[module]))
+    return classes
+
+
+def secrets_in(value: Any, *, follows_code: bool = True) -> list[Any]:
+    """Return the secrets in a value's pickle."""
+    if not secret_types():
+        return []
+    return list(filter(is_secret, _pickled_with(value, follows_code=follows_code)))
+
+
+def are_stored(secrets: Iterable[Any], pickles: bytes) -> bool:
+    """Return whether the pickles contain all of these secrets.
+
+    Only strings and bytes are compared. For another value, any secret in the pickles counts.
+    """
+    for secret in secrets:
+        value = secret.get_secret_value()
+        if isinstance(value, str):
+            value = value.encode(errors="surrogatepass")
+        if b"_secret_value" not in pickles or (isinstance(value, bytes) and value not in pickles):
+            return False
+    return True
 
 
 def _variables_of(owner: Any) -> Iterator[NamedValue]:
@@ -90,23 +114,13 @@ def _pickled_with(value: Any, *, follows_code: bool) -> list[Any]:
     found = []
 
     def reduce(part: Any) -> tuple[Any, ...] | None:
+        if (reduced := reduce_deployed(part)) is not None:
+            return reduced  # only its name is stored
         found.append(part)
         if not follows_code and isinstance(part, _CODE) and part is not tuple:
             return tuple, ()
-        return reduce_fresh(part)
+        return None
 
     with suppress(Exception):  # pickling errors are reported by the deployment
         pack_with_code(value, reduce)
     return found
-
-
-def _has_secret(values: Iterable[Any]) -> bool:
-    kinds = _secret_types()
-    return any(issubclass(type(each), kinds) and each.get_secret_value() for each in values)
-
-
-def _secret_types() -> tuple[type, ...]:
-    """Return pydantic's secret types. Empty unless the program has imported pydantic."""
-    modules = map(sys.modules.get, ("pydantic.types", "pydantic.v1.types"))
-    names = "Secret", "SecretStr", "SecretBytes"
-    return tuple(getattr(each, name) for each in modules for name in names if hasattr(each, name))
