@@ -9,6 +9,7 @@ from paxos_ray.machines.classes.deployed_class import PYTHON, fingerprints_of
 from paxos_ray.machines.classes.upgrade import Comparison
 from paxos_ray.machines.classes.upgrade_history import MigrationRecord, UpgradeHistory
 from paxos_ray.machines.errors import ClassNeeded, MigrationChanged
+from paxos_ray.machines.pickling.fingerprint import base_of
 from paxos_ray.machines.pickling.migration_identity import migration_name, own_code
 from paxos_ray.machines.pickling.structural_digest import structural_digest
 
@@ -97,9 +98,18 @@ class UpgradeRules(NamedTuple):
             )
 
 
-def is_former(cls: type, history: UpgradeHistory, comparison: Comparison) -> bool:
-    """Return whether an object had `cls` before its current class."""
-    return comparison == "former" or not set(history.former).isdisjoint(fingerprints_of(cls))
+def is_former(cls: type, current: str, history: UpgradeHistory, comparison: Comparison) -> bool:
+    """Return whether an object had `cls` before the class with the `current` fingerprint."""
+    own = set(fingerprints_of(cls))
+    # An earlier release stored only the base, which cannot tell edits of wrapped functions apart.
+    if base_of(current) not in (bases := set(map(base_of, own))):
+        own |= bases
+    return comparison == "former" or not own.isdisjoint(history.former)
+
+
+def may_have_had(cls: type, current: str, history: UpgradeHistory) -> bool:
+    """Return whether an earlier release stored `cls`, apart from its wrapped functions."""
+    return not {current, *history.former}.isdisjoint(map(base_of, fingerprints_of(cls)))
 
 
 def record_of(migrate: Callable[[Any], Any]) -> MigrationRecord:

@@ -101,7 +101,7 @@ def test_a_replicated_class_is_unchanged(
         paxos_island.deploy("till", program(1)[0])
         assert paxos_island.upgrade("till", *program()).cents() == 100
     if leader == "0.7":  # it finds that the loaded classes differ
-        monkeypatch.setattr(upgrade, "_loaded_fingerprint", lambda packed: packed)
+        monkeypatch.setattr(upgrade, "_loaded_digest", lambda packed, _: packed)
     assert paxos_island.deploy("till", program()[0]).cents() == 100
     assert paxos_island.get("till", program()[0]).cents() == 100
     assert paxos_island.upgrade("till", *program()).cents() == 100

@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, ForwardRef, get_args, get_origin
 
@@ -18,11 +18,11 @@ from paxos_ray.durable.code.process_values import is_generator, reduce_fresh
 from paxos_ray.durable.data.deployment_fields import Parts
 from paxos_ray.machines.pickling.annotations import annotations_of
 from paxos_ray.machines.pickling.bytecode import nested_code
+from paxos_ray.machines.pickling.fingerprint import CACHED, enclosed_functions
 from paxos_ray.machines.pickling.layouts import layout_of
 from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _DOTTED_NAME = re.compile(r"[^\W\d][\w.]*")
-_CACHED: Any = type(cache(len))
 _HIDDEN = "<content>"  # stands in for the module in part names
 
 
@@ -144,6 +144,9 @@ class Reach(ActorCodeReader):
             value = value.__self__
         elif (content := _content_of(value)) is not None:
             self._hidden.append((f"{_HIDDEN}:{self._owner}", content))
+        elif id(value) not in self._path:
+            name = f"{_HIDDEN}:the closures of {self._owner}"
+            self._hidden += [(name, function) for function in enclosed_functions(value)]
         return super().of(value)
 
     def _function(self, function: FunctionType) -> bytes:
@@ -201,7 +204,7 @@ class Reach(ActorCodeReader):
 
 def _content_of(value: Any) -> Any:
     """Return the content of a value that is fingerprinted only by name or type, else None."""
-    if type(value) is _CACHED and is_user_module(value.__module__):
+    if type(value) is CACHED and is_user_module(value.__module__):
         return value.__wrapped__
     if type(value) is MappingProxyType and value:
         return gc.get_referents(value)[0]

@@ -4,7 +4,7 @@
 """
 
 import sys
-from collections.abc import Set
+from collections.abc import Callable, Set
 from contextlib import nullcontext, suppress
 from io import BytesIO
 from typing import Any, Literal, NamedTuple
@@ -27,6 +27,7 @@ from paxos_ray.machines.pickling.by_value import (
     pack_function,
     was_sent,
 )
+from paxos_ray.machines.pickling.fingerprint import base_of, wrapped_digest
 from paxos_ray.machines.pickling.fingerprint import fingerprint as fingerprint_of
 from paxos_ray.machines.pickling.layouts import layouts_in
 from paxos_ray.machines.pickling.missing_code import missing_functions
@@ -141,13 +142,23 @@ def compare(
     is_loaded = present.python == PYTHON
     if present.fingerprint != fingerprint:
         try:
-            comparison = _compare_code(present, packed)
+            if present.fingerprint == base_of(fingerprint):  # only wrapped functions can differ
+                comparison = _compare_wrapped(present.packed, packed)
+            else:
+                comparison = _compare_code(present, packed)
         except Exception:  # noqa: BLE001 - an upgrade says why the class cannot be loaded
             comparison = "different" if is_loaded else "unknown"
         if comparison != "same":
             return comparison
     known = catalogue.former.keys()
     return "same" if is_loaded and known >= moved_classes(present, packed) else "moved"
+
+
+def _compare_wrapped(one: bytes, other: bytes) -> Comparison:
+    with suppress(Exception):  # a class that cannot be loaded is known only by its fingerprint
+        if _loaded_digest(one, wrapped_digest) != _loaded_digest(other, wrapped_digest):
+            return "different"
+    return "same"
 
 
 def _compare_code(present: DeployedClass, packed: bytes) -> Comparison:
@@ -186,13 +197,13 @@ def text_digest(packed: bytes) -> str:
 
 def has_same_code(one: bytes, other: bytes) -> bool:
     """Return whether two pickles from this Python version contain the same class."""
-    return _loaded_fingerprint(one) == _loaded_fingerprint(other)
+    return _loaded_digest(one, fingerprint_of) == _loaded_digest(other, fingerprint_of)
 
 
-def _loaded_fingerprint(packed: bytes) -> str:
+def _loaded_digest(packed: bytes, digest: Callable[[type], str]) -> str:
     cls = load_class(packed)
     with including_package_of(cls) if was_sent(cls) else nullcontext():
-        return fingerprint_of(cls)
+        return digest(cls)
 
 
 def moved_classes(present: DeployedClass, packed: bytes) -> set[Key]:

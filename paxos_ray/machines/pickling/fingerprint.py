@@ -3,21 +3,35 @@
 Libraries attach data to classes that is not code: memory addresses, salted hashes, and caches that
 fill up as the class is used. Fingerprints exclude this data. A class with none of it gets the plain
 `examine_class` digest, which is the fingerprint that release 0.3 stored.
+
+That digest does not look inside wrappers such as `functools.cache`. If a class uses one, its
+fingerprint has a suffix that covers their content. Releases before 0.19 stored only the *base*.
 """
 
+import gc
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from enum import Flag
-from types import CodeType, FunctionType
-from typing import Any
+from enum import Enum, Flag
+from functools import cache
+from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType
+from typing import Any, Final
 
 from paxos_ray.machines.pickling.annotations import holds_scope
 from paxos_ray.machines.pickling.structural_digest import (
     StructureReader,
+    cell_content,
     examine_class,
     structural_digest,
 )
+from paxos_ray.machines.pickling.user_modules import is_user_module
+
+CACHED: Final[Any] = type(cache(len))
+"""The type of a `functools.cache` function."""
+
+_DATA: Final = (dict, list, tuple, set, frozenset, str, bytes, re.Pattern)
+
+_SUFFIX = "+"
 
 _SCHEMA = "__pydantic_core_schema__"
 
@@ -56,20 +70,35 @@ fingerprints and in their pickled copies of the functions.
 
 
 def fingerprint(cls: type) -> str:
-    """Return a class's fingerprint as a hex digest.
+    """Return a class's fingerprint.
 
     The fingerprint covers the class's methods and all user code that they use, as well as
     constants, defaults, bases and attributes. Installed code contributes only its name.
     """
-    return examine_class(cls, CodeReader(cyclic=True, deep=True))[0]
+    return next(fingerprints(cls))
+
+
+def base_of(fingerprint: str) -> str:
+    """Return a fingerprint without its suffix."""
+    return fingerprint.partition(_SUFFIX)[0]
+
+
+def wrapped_digest(cls: type) -> str:
+    """Return a digest of what the suffix covers, to compare with a pickle from before 0.19."""
+    finder = _WrapperReader()
+    finder.of(cls)
+    reader = _PlainEnumReader()
+    reader.wrapped = finder.wrapped
+    return reader.suffix()
 
 
 def fingerprints(value: Any, new_reader: Callable[[], CodeReader] | None = None) -> Iterator[str]:
     """Yield the fingerprint, followed by the variants that earlier releases may have stored."""
     for owner in ("dataclasses", *_FORMER_OWNERS):
-        reader = new_reader() if new_reader else CodeReader(cyclic=True, deep=True)
+        reader = new_reader() if new_reader else _WrapperReader()
         reader.owner = owner
-        yield examine_class(value, reader)[0]
+        base = examine_class(value, reader)[0]
+        yield base + reader.suffix() if isinstance(reader, _WrapperReader) else base
         if not reader.has_used_owner:
             return
 
@@ -125,6 +154,70 @@ class CodeReader(StructureReader):
             # The generated code contains a salted hash of the class's name.
             return self.of((code.co_name, code.co_names))
         return super()._code(code)
+
+
+class _WrapperReader(CodeReader):
+    """Also collects the content of wrappers, for the suffix."""
+
+    def __init__(self) -> None:
+        super().__init__(cyclic=True, deep=True)
+        self.wrapped: list[Any] = []
+
+    def of(self, value: Any) -> bytes:
+        if id(value) not in self._path:
+            self.wrapped += wrapped_values(value)
+        return super().of(value)
+
+    def suffix(self) -> str:
+        """Return the suffix for what has been read, or "" if no wrapper has hidden anything."""
+        if all(id(value) in self._path for value in self.wrapped):
+            return ""
+        encodings = [self.of(value) for value in self.wrapped]  # reading appends to the list
+        return _SUFFIX + structural_digest(encodings).hex()
+
+
+class _PlainEnumReader(_WrapperReader):
+    """Ignores the aliases and member attributes of enums, which such pickles may have lost."""
+
+    def _parts(self, value: Any) -> bytes:
+        if isinstance(value, Enum):
+            return self.of((type(value), value.name, value.value))
+        return super()._parts(value)
+
+    def _namespace(self, cls: type) -> Mapping[str, Any]:
+        namespace = super()._namespace(cls)
+        if not issubclass(cls, Enum):
+            return namespace
+        code = FunctionType, property, staticmethod, classmethod
+        methods = {name: value for name, value in namespace.items() if type(value) in code}
+        return {**methods, "members": list(cls)}
+
+
+def wrapped_values(value: Any) -> list[Any]:
+    """Return the user's code or data in a wrapper. Empty for other values."""
+    kind = type(value)
+    if kind is CACHED and is_user_module(value.__module__):
+        return [value.__wrapped__]
+    if kind is MappingProxyType and value:
+        return gc.get_referents(value)
+    if kind is BuiltinFunctionType and isinstance(value.__self__, _DATA):
+        return [value.__self__]
+    return enclosed_functions(value)
+
+
+def enclosed_functions(value: Any) -> list[Any]:
+    """Return the user's functions in a library function's closure, at any depth."""
+    if type(value) is not FunctionType or not value.__closure__ or is_user_module(value.__module__):
+        return []
+    found = []
+    pending = [value]
+    for wrapper in pending:
+        for content in map(cell_content, wrapper.__closure__ or ()):
+            if type(content) in (FunctionType, CACHED) and is_user_module(content.__module__):
+                found.append(content)
+            elif type(content) is FunctionType and content not in pending:
+                pending.append(content)
+    return found
 
 
 def _sort_key(value: Any) -> bytes:

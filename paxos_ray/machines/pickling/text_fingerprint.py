@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos_ray.machines.pickling.bytecode import global_names
 from paxos_ray.machines.pickling.class_loader import load_class, was_sent
-from paxos_ray.machines.pickling.fingerprint import CodeReader
+from paxos_ray.machines.pickling.fingerprint import CodeReader, wrapped_values
 from paxos_ray.machines.pickling.stored_code import is_generated, text_of
 from paxos_ray.machines.pickling.structural_digest import cell_content, examine_class
 from paxos_ray.machines.pickling.user_modules import including_package_of, is_user_module
@@ -66,6 +66,10 @@ class _TextReader(CodeReader):
         super().__init__(cyclic=True, deep=True)
         self._is_full = is_full
         self.lacks_text = self.is_recompiled = False
+
+    def of(self, value: Any) -> bytes:
+        wrapped = [] if id(value) in self._path else wrapped_values(value)
+        return b"".join((super().of(value), *map(self.of, wrapped)))
 
     def _namespace(self, cls: type) -> Mapping[str, Any]:
         attributes = super()._namespace(cls)

@@ -12,7 +12,7 @@ import pytest
 from paxos_ray.machines import LEVEL, encode_raise, value_of
 from paxos_ray.machines.classes.deployed_class import pack_for_deployment
 from paxos_ray.machines.pickling.by_value import pack
-from paxos_ray.machines.pickling.fingerprint import fingerprint
+from paxos_ray.machines.pickling.fingerprint import base_of, fingerprint
 from tests.machines.programs import program
 from tests.machines.shop import Shop
 from tests.released.installed import unpacked
@@ -162,7 +162,7 @@ def test_objects_of_the_last_release_are_recognised(
     log.append(encode_raise(LEVEL, ()))
     shop, released = Shop(log), packed_classes(LIBRARY, unpacked("0.3.0"), 3, tmp_path)
     assert released["model"][0][0] != present["model"][0][0]
-    assert released["standard library"][0][0] == present["standard library"][0][0]
+    assert released["standard library"][0][0] == base_of(present["standard library"][0][0])
     for name, (_, deployed) in released.items():
         assert value_of(shop.send(("", "deploy", (name, *deployed, pack(((), {})))))[0])
         assert shop.replica.query("", "compare", (name, *present[name][0])) == "same", name
