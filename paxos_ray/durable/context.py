@@ -4,7 +4,6 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
-from itertools import islice
 from math import ceil
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -29,9 +28,8 @@ from paxos_ray.durable.data.invocation import DetachedInvocation, Invocation
 from paxos_ray.durable.data.protocol import ActorName, Awaited, Origin
 from paxos_ray.durable.data.values import MESSAGE_BYTES, too_large
 from paxos_ray.durable.workflows.replay.step_identity import digest_of
-from paxos_ray.handles.acquisition import GrantingHandle
-from paxos_ray.handles.background import call_until_answered, in_background
-from paxos_ray.handles.grants import Grant, GrantId
+from paxos_ray.handles.grants import Grant
+from paxos_ray.handles.keep_alive import let_expire
 from paxos_ray.handles.recipients import GENERATOR_ADVICE
 from paxos_ray.handles.sending import Call, Message, too_many_messages
 from paxos_ray.machines.actors.schema.cron_rows import scheduled_ms
@@ -76,7 +74,6 @@ own group with up to `SPARE_MESSAGES` messages of at most this size.
 """
 
 _ORDER_BYTES: Final = 100  # overhead per message or timer, excluding arguments
-_CHECKED_GRANTS: Final = 100
 _FOR_WORKFLOWS: Final = frozenset(
     ("continue_as_new", "emit", "patched", "receive", "receive_all", "request", "run_id")
 )
@@ -182,7 +179,7 @@ class ActorContext(CallingContext):
         self._lent: HostIsland | None = None  # see `client.lending`
         self._calls: dict[Response[Any], ActorName | None] = {}
         self._waits: dict[Future[Any], ActorName] = {}
-        self._grants: dict[str, tuple[GrantingHandle, int]] = {}  # the last token, by name
+        self._grants: list[Grant] = []  # acquired without a `with` block
         self._timer_orders: dict[str, TimerOrder] = {}
         self._equal_schedules: EqualSchedules | None = None
         self._sent_messages: list[Outgoing] = []
@@ -647,33 +644,16 @@ class ActorContext(CallingContext):
             self._waits[wait] = target
             wait.add_done_callback(self._waits.pop)
 
-    def _note_grant(self, handle: GrantingHandle, token: int) -> None:
-        self._grants[handle.name] = handle, token
+    def _note_grant(self, grant: Grant) -> None:
+        with self._lock:
+            if len(self._grants) % 64 == 63:  # periodically prune released grants
+                self._grants = [each for each in self._grants if each.is_tracked]
+            self._grants.append(grant)
 
-    def _warn_of_grants(self, name: str) -> None:
-        """Warn about grants that the failed method or step `name` still holds.
-
-        The grants are not released, because one of its threads may still rely on them.
-        """
-
-        async def check(handle: GrantingHandle, token: int) -> None:
-            state, _ = await call_until_answered(handle.state, token)
-            grant = Grant.find(handle.client, GrantId(handle.machine.kind, handle.name, token))
-            if state != "gone" and grant is not None and grant.is_kept_alive:
-                self._group.warn(
-                    f"{name} failed without releasing its grant from a {type(handle).__name__}. "
-                    "Its host keeps renewing the lease, so later attempts may wait forever. Use "
-                    "keep_alive only in a `with` block"
-                )
-            elif state == "granted":
-                self._group.warn(
-                    f"{name} failed without releasing a {type(handle).__name__}. Its host still "
-                    "holds it, so later attempts may wait forever. Release it with revoke, and "
-                    "use a `with` block or lease_ms"
-                )
-
-        for handle, token in islice(reversed(self._grants.copy().values()), _CHECKED_GRANTS):
-            in_background(check(handle, token))
+    def _let_grants_expire(self, name: str) -> None:
+        """Give up what the failed method or step `name` still holds, now that it has returned."""
+        for grant in self._grants.copy():
+            let_expire(grant, name)
 
     def _awaited_actors(self) -> list[ActorName]:
         """Return the actors that the method's pending calls and awaited runs need. Thread-safe."""

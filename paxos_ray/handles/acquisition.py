@@ -14,7 +14,7 @@ from paxos_ray.core.retirement import EPOCH
 from paxos_ray.handles.background import await_answer, call_until_answered, in_background
 from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.grants import Grant, GrantId, Lease
-from paxos_ray.handles.keep_alive import keep_alive
+from paxos_ray.handles.keep_alive import KeptLease
 from paxos_ray.handles.loss_watch import OnLost, check_callback, known_lease, watch_grant
 from paxos_ray.handles.standard import StandardCall, StandardObject
 from paxos_ray.handles.step_grants import note_grant, note_wait
@@ -233,6 +233,9 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
             else:
                 arguments = spec.arguments(may_wait)
             response = yield from send(request, *arguments)
+            kept = None
+            if spec.is_kept_alive and spec.lease_ms is not None:
+                kept = KeptLease(spec.handle, spec.lease_ms, response, confirm, spec.granted_word)
             note_wait(response)
             answer, status = yield from _final_status(spec, response, confirm)
             if status.state == "held":
@@ -243,7 +246,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                     continue
                 try:
                     if spec.give_back is not None:
-                        yield from _start_holding(spec, answer[1], lease)
+                        yield from _start_holding(spec, answer[1], lease, kept)
                 except NotHeld:
                     if answer[0] or not spec.is_kept_alive:
                         raise
@@ -286,14 +289,17 @@ def _pass_over(spec: RequestSpec[Any], number: int) -> RequestStatus:
     return PASSED_OVER
 
 
-def _start_holding(spec: RequestSpec[Any], number: int, lease: Lease) -> Steps[None]:
+def _start_holding(
+    spec: RequestSpec[Any], number: int, lease: Lease, kept: KeptLease | None
+) -> Steps[None]:
     """Track a grant that is about to be returned to its holder."""
     handle = spec.handle
     id = _id_of(spec, number)
-    if spec.is_kept_alive and spec.lease_ms is not None:
-        kept = yield from keep_alive(handle, id, spec.lease_ms)
+    if kept is not None:
+        with _describe_timeouts(handle, _UNANSWERED_MESSAGE):
+            renewed = yield from kept.receive(handle, id)
         if spec.on_lost is not None:
-            watch_grant(handle, kept, kept.lease, spec.on_lost)
+            watch_grant(handle, renewed, renewed.lease, spec.on_lost)
     elif spec.on_lost is not None:
         lease = yield from known_lease(handle, id, lease, spec.lease_ms)
         if (grant := Grant.track(handle.client, id, lease)) is None:
@@ -308,8 +314,9 @@ def acquire[T](spec: RequestSpec[T]) -> Steps[T]:
     """Make a request, wait for the grant and return its value. See `obtain`."""
     context = current_context.get()
     answer, payload = yield from obtain(spec)
-    if spec.is_kept_alive and isinstance(context, HandleContext):
-        context._note_grant(spec.handle, answer[1])
+    if isinstance(context, HandleContext):
+        if (grant := Grant.find(spec.handle.client, _id_of(spec, answer[1]))) is not None:
+            context._note_grant(grant)
     return spec.value(answer, payload)
 
 
@@ -395,7 +402,8 @@ def _final_status(
     is_certain = is_certain or spec.is_kept_alive
     # A recovery may have lost the request and assigned its number to another one.
     is_certain = is_certain and _epoch_of(spec.handle.client) == epoch
-    if status is OBJECT_RETIRED or (status.state == "held" and is_certain and confirm is None):
+    is_claimed = confirm is None or (spec.is_kept_alive and spec.handle.client.link.has_real_time)
+    if status is OBJECT_RETIRED or (status.state == "held" and is_certain and is_claimed):
         return answer, status
     # The session may have ended in the meantime, which a client only learns from its next write.
     # This `cancel` is such a write, and changes nothing if the grant still exists.

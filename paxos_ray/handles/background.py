@@ -1,13 +1,17 @@
-"""Background calls that clean up after a caller that has stopped waiting."""
+"""Calls that the client's loop makes for a caller that is busy or has stopped waiting."""
 
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Future
 from typing import Any
 
+from paxos_ray.client.client import Client
 from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.response import Response
+from paxos_ray.handles.grants import GrantCall
 from paxos_ray.handles.standard import StandardCall
+from paxos_ray.machines.operations import Operation
 from paxos_ray.retry import Backoff
 from paxos_ray.wire.errors import (
     NoQuorum,
@@ -27,6 +31,28 @@ def in_background(work: Coroutine[Any, Any, object]) -> None:
     task = asyncio.run_coroutine_threadsafe(work, shared_loop())
     running_tasks.add(task)
     task.add_done_callback(running_tasks.discard)
+
+
+def write_first(client: Client, operation: Operation) -> Response[Any]:
+    """Send a call about a grant from the client's loop, ahead of flow control and unsent writes."""
+    response: Response[Any] = Response(weigh(operation))
+    GrantCall(client, operation).follow(response)
+    if not client.submit_first(operation, response):
+        raise _closing_error(client)
+    return response
+
+
+def read_now(client: Client, query: Operation) -> Response[Any]:
+    """Send a query from the client's loop, without waiting for capacity."""
+    response: Response[Any] = Response(weigh(query))
+    if not client.submit(query, response, is_query=True):
+        raise _closing_error(client)
+    return response
+
+
+def _closing_error(client: Client) -> Exception:
+    assert client.closed_by is not None
+    return client.closed_by.with_traceback(None)
 
 
 async def await_answer[T](response: Response[T]) -> T:

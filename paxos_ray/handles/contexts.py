@@ -5,9 +5,12 @@ so that a handle can recognize them with `isinstance`. `durable.calling.context_
 interface for actor and run handles.
 """
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from paxos_ray.handles.sending import Message
+
+if TYPE_CHECKING:
+    from paxos_ray.handles.grants import Grant
 
 
 class HandleContext:
@@ -25,9 +28,9 @@ class HandleContext:
         """
         raise NotImplementedError
 
-    def _note_grant(self, handle: Any, token: int) -> None:
-        """Record that the caller acquired a grant that will not expire, without a `with` block.
+    def _note_grant(self, grant: Grant) -> None:
+        """Record that the caller acquired a grant without a `with` block.
 
-        If the caller then fails without releasing them, its host warns.
+        If the caller then fails without releasing it, its host lets the grant expire.
         """
         raise NotImplementedError

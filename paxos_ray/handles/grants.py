@@ -21,7 +21,7 @@ from paxos_ray.client.live_iterator import LONG_S
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
 from paxos_ray.machines.errors import NotHeld
-from paxos_ray.machines.operations import Operation, without_key
+from paxos_ray.machines.operations import Operation, qualified, without_key
 from paxos_ray.machines.standard.base import imported_kinds
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.standard.roles import Action
@@ -58,6 +58,10 @@ class GrantId(NamedTuple):
     name: str
     number: int
 
+    def call(self, method: str, *arguments: Any) -> Operation:
+        """Return the operation that calls one of the object's methods for this grant."""
+        return self.name, qualified(self.kind, method), (self.number, *arguments)
+
 
 class Lease(NamedTuple):
     """A lease on this process's clock. A grant without a lease has an infinite one."""
@@ -87,8 +91,8 @@ class Grant:
         self.renewals: dict[GrantCall, Lease] = {}  # unanswered ones, which may shorten the lease
         self.is_waiting = True  # until this process learns of the grant
         self.is_releasing = False
-        self.is_kept_alive = False
-        self.renewing: asyncio.Task[None] | None = None
+        self.kept_ms: int | None = None  # the length of a lease that is kept alive
+        self.renewing: asyncio.Task[Any] | None = None
         self.on_lost: Callable[[], None] | None = None
         self.watch: asyncio.Task[None] | None = None
         self._session = session
@@ -123,6 +127,20 @@ class Grant:
     def is_tracked(self) -> bool:
         """Whether the session still holds or awaits the grant, as far as this process knows."""
         return self._session.grants.get(self.id) is self
+
+    @property
+    def is_kept_alive(self) -> bool:
+        """Whether the request was made with `keep_alive`."""
+        return self.kept_ms is not None
+
+    @property
+    def session_ms(self) -> int:
+        """How long the grant's session outlives its process's last call."""
+        return round(1_000 * self._session.lifetime_s)
+
+    def keep(self, lease_ms: int) -> None:
+        """Record that the lease is kept alive, at a length of at most `session_ms`."""
+        self.kept_ms = min(lease_ms, self.session_ms)
 
     def hold(self, lease: Lease) -> None:
         """Record that the session holds the grant with this lease."""
@@ -168,7 +186,8 @@ class Grant:
 
     def reschedule(self) -> None:
         """Update the timer and the watch after a change. Safe to call from any thread."""
-        if self.on_lost or self.watch or self.renewals or self._timer or self.lease.length_s < inf:
+        has_timer = self.on_lost or self.renewals or self._timer or self.lease.length_s < inf
+        if has_timer or self.watch or self.renewing:
             _call_soon(self._check)
 
     def _warn(self, what: str, reason: str) -> None:

@@ -58,12 +58,13 @@ class Holding[T]:
     #### Leases that renew themselves
 
     With `keep_alive=True`, this process renews the lease until the grant is released or its loss is
-    confirmed. If the process dies or is cut off, the grant ends with the lease, even if its session
-    ends earlier. The holder's session is then shown as `(0, 0)`. A lease is shortened to the
-    island's `session_ms`, which does not limit how long a live holder keeps it.
+    confirmed, even while the caller's event loop is blocked. If the process dies or is cut off, the
+    grant ends with the lease, even if its session ends earlier. The holder's session is then shown
+    as `(0, 0)`, and the island's downtime counts as it does for a `Limit`. A lease is shortened to
+    the island's `session_ms`, which does not limit how long a live holder keeps it.
 
-    The option costs one more write before the grant is returned, and ten per lease. On a test
-    island, the lease starts as the session ends.
+    The option costs one more write before the grant is returned, and ten per lease. A wait costs
+    one more read. On a test island, the lease starts as the session ends.
     """
 
     def __init__(

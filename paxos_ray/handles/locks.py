@@ -5,12 +5,10 @@ from typing import Any
 
 from paxos_ray.client.client import Client
 from paxos_ray.handles.acquisition import GrantingHandle, RequestSpec, acquire
-from paxos_ray.handles.contexts import HandleContext
 from paxos_ray.handles.holding import Holding
 from paxos_ray.handles.loss_watch import OnLost
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod
-from paxos_ray.handles.steps import Steps, wait, wait_async
-from paxos_ray.machines.context import current_context
+from paxos_ray.handles.steps import wait, wait_async
 from paxos_ray.machines.standard.lock import Lock as LockMachine
 from paxos_ray.machines.standard.semaphore import Semaphore as SemaphoreMachine
 from paxos_ray.machines.values.checks import Duration, flag
@@ -116,8 +114,7 @@ class Lock(EnterableHandle):
             NotHeld: The lock was granted but immediately lost, or it was retired.
         """
         return wait(
-            _acquire(self._request_spec(shared, lease_ms, label, on_lost, keep_alive), lease_ms),
-            timeout_s,
+            acquire(self._request_spec(shared, lease_ms, label, on_lost, keep_alive)), timeout_s
         )
 
     async def acquire_async(
@@ -144,8 +141,7 @@ class Lock(EnterableHandle):
                 See `Holding`.
         """
         return await wait_async(
-            _acquire(self._request_spec(shared, lease_ms, label, on_lost, keep_alive), lease_ms),
-            timeout_s,
+            acquire(self._request_spec(shared, lease_ms, label, on_lost, keep_alive)), timeout_s
         )
 
     def held(
@@ -257,8 +253,7 @@ class Semaphore(EnterableHandle):
             InvalidArguments: `permits` exceeds the semaphore's total number of permits.
         """
         return wait(
-            _acquire(self._request_spec(permits, lease_ms, label, on_lost, keep_alive), lease_ms),
-            timeout_s,
+            acquire(self._request_spec(permits, lease_ms, label, on_lost, keep_alive)), timeout_s
         )
 
     async def acquire_async(
@@ -284,8 +279,7 @@ class Semaphore(EnterableHandle):
                 See `Holding`.
         """
         return await wait_async(
-            _acquire(self._request_spec(permits, lease_ms, label, on_lost, keep_alive), lease_ms),
-            timeout_s,
+            acquire(self._request_spec(permits, lease_ms, label, on_lost, keep_alive)), timeout_s
         )
 
     def held(
@@ -327,15 +321,6 @@ class Semaphore(EnterableHandle):
             self, self.ask, lambda wait: (permits, lease_ms, wait, label), self.release
         )
         return spec.with_options(on_lost, lease_ms, keep_alive)
-
-
-def _acquire(spec: RequestSpec[int], lease_ms: Duration | None) -> Steps[int]:
-    """Acquire a grant, recording it if it would outlive a failed actor method or step."""
-    context = current_context.get()
-    token = yield from acquire(spec)
-    if isinstance(context, HandleContext) and lease_ms is None:
-        context._note_grant(spec.handle, token)
-    return token
 
 
 keep_names(__name__)

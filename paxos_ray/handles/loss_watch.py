@@ -12,7 +12,7 @@ from typing import Any
 
 from paxos_ray.client.encodable import PLACEHOLDER
 from paxos_ray.client.event_loop import shared_loop
-from paxos_ray.handles.background import call_until_answered
+from paxos_ray.handles.background import await_answer, read_now
 from paxos_ray.handles.grants import (
     EXPIRED,
     OBJECT_RETIRED,
@@ -70,20 +70,19 @@ def watch_grant(handle: Any, grant: Grant, lease: Lease, on_lost: OnLost) -> Non
         grant.on_lost = None
         raise NotHeld(f"{handle!r}: {id.number} was granted, but {UNEXPLAINED}")
     grant.hold(lease)
-    own_handle = type(handle)(grant.client, id.name)
 
     def start() -> None:
-        grant.watch = spawn(_watch(grant, own_handle))
+        grant.watch = spawn(_watch(grant))
 
     shared_loop().call_soon_threadsafe(start, context=Context())
 
 
-async def _watch(grant: Grant, handle: Any) -> None:
+async def _watch(grant: Grant) -> None:
     """Report the grant's loss as soon as the island shows it."""
     reason = None
     while reason is None and grant.is_tracked and grant.on_lost and not grant.client.closed:
         try:
-            reason = await _await_loss(handle, grant.id.number)
+            reason = await _await_loss(grant)
         except WrongKind:
             reason = UNEXPLAINED
         except PaxosError:  # if this persists, the holder's own clock takes over
@@ -99,10 +98,11 @@ async def _watch(grant: Grant, handle: Any) -> None:
         grant.session_ended(grant.client.closed_by)
 
 
-async def _await_loss(handle: Any, number: int) -> str | None:
+async def _await_loss(grant: Grant) -> str | None:
     """Wait until the grant ends and return the reason, or None if the client was closed."""
-    with closing(follow_events(handle.client, handle.name, frozenset((number, None)))) as events:
-        state, _ = await call_until_answered(handle.state, number)
+    client, (_, name, number) = grant.client, grant.id
+    with closing(follow_events(client, name, frozenset((number, None)))) as events:
+        state, _ = await await_answer(read_now(client, grant.id.call("state")))
         if state == "gone":
             return UNEXPLAINED
         while (change := await events.anext()) is not None:

@@ -5,6 +5,7 @@ still running. The actor therefore holds an island lock for its whole lifetime, 
 can no longer be sure that it holds the lock. Its successor starts only after acquiring the lock.
 """
 
+import asyncio
 import contextlib
 import faulthandler
 import os
@@ -23,6 +24,9 @@ from ray.actor import ActorClass
 from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.handles.background import write_first
+from paxos_ray.handles.grants import GrantId
 from paxos_ray.handles.island_objects import IslandObjects
 from paxos_ray.handles.locks import Lock
 from paxos_ray.island.singleton_start import Start
@@ -167,7 +171,7 @@ def _hold(lock: Lock, lease_ms: int) -> int:
     renew_s = lease_ms / 1_000 / RENEWALS_PER_LEASE
     while True:
         _release_dead(lock)
-        with contextlib.suppress(TimedOut, OutcomeUnknown, Overloaded, NotHeld):
+        with contextlib.suppress(TimeoutError, OutcomeUnknown, Overloaded, NotHeld):
             token = lock.acquire(timeout_s=renew_s, lease_ms=lease_ms, label=label)
             _renew(lock, token, lease_ms)
             break
@@ -192,8 +196,15 @@ def _renew(lock: Lock, token: int, lease_ms: int) -> None:
 
     The watchdog thread does not need the GIL.
     """
+
+    async def renew() -> None:
+        # The singleton's own calls may have used up the client's capacity.
+        renewal = GrantId(lock.machine.kind, lock.name, token).call("renew", lease_ms)
+        await write_first(lock.client, renewal)
+
     began = time.monotonic()
-    lock.renew(token, lease_ms, timeout_s=lease_ms / 1_000 / RENEWALS_PER_LEASE)
+    renewing = asyncio.run_coroutine_threadsafe(renew(), shared_loop())
+    renewing.result(lease_ms / 1_000 / RENEWALS_PER_LEASE)
     left_s = began + LEASE_FRACTION * lease_ms / 1_000 - time.monotonic()
     faulthandler.dump_traceback_later(max(0.001, left_s), exit=True, file=_STDERR)
 

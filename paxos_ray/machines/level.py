@@ -377,6 +377,8 @@ class Feature:
     """A step's attempt can leave notes about its calls for later attempts."""
     TURN_KEYS: Final = 23
     """A method's calls have automatic idempotency keys."""
+    LEASE_DOWNTIME: Final = 23
+    """Downtime counts toward a kept lease whose holder does not renew it afterward."""
 
 
 # Earlier releases defined these levels outside of `Feature`, and programs may import them.

@@ -232,6 +232,11 @@ def may_deploy(body: object) -> bool:
     return type(body) is bytes and _DEPLOY in body
 
 
+def may_keep(body: object) -> bool:
+    """Return whether a body may keep a lease alive. False positives are possible."""
+    return type(body) is bytes and b".keep_alive" in body
+
+
 _DEPLOY = pickle.SHORT_BINUNICODE + b"\x06deploy"
 
 

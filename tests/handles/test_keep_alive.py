@@ -4,18 +4,21 @@ import asyncio
 import sys
 import threading
 import time
+from functools import partial
 
 import pytest
 
 import paxos_ray
 from paxos_ray import NotHeld, embed, testing
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.embedding.succession import write
 from paxos_ray.handles import acquisition
 from paxos_ray.handles.grants import Grant
-from paxos_ray.machines.operations import REGISTRY
+from paxos_ray.machines.operations import REGISTRY, encode_batch, encode_open
+from paxos_ray.wire.codec import unseal
 from tests.support.soon import SOON_S, until, waiting_watches
 
 BLOCKS = {"lock": "held", "semaphore": "held", "election": "leading", "queue": "taking"}
-ACQUISITIONS = {"lock": "acquire", "semaphore": "acquire", "election": "campaign", "queue": "take"}
 each_kind = pytest.mark.parametrize("kind", BLOCKS)
 
 
@@ -167,9 +170,17 @@ def test_a_waiter_whose_loop_was_blocked_is_passed_over_and_asks_again(
 
 
 @pytest.mark.parametrize("is_watching", [False, True])
-def test_a_waiter_whose_lease_ended_before_it_noticed_asks_again(embedded, is_watching):
+def test_a_waiter_whose_process_was_paused_for_its_whole_lease_asks_again(embedded, is_watching):
     lock = embedded.lock("x")
     first = lock.acquire()
+    server = lock.client.link._server
+
+    def pause_until_expired(ticket):
+        """Block the client's loop, and reach the island without it."""
+        session = unseal(write(server.thread, encode_open(60_000)).result(SOON_S)).position
+        write(server.thread, encode_batch(session, 1, 0, [("x", "lock.revoke", (first,))]))
+        state = partial(server.thread.inspect, lambda it: it.query("x", "lock.state", (ticket,)))
+        until(lambda: state().result(SOON_S)[0] == "gone")
 
     async def scenario():
         waiting = asyncio.ensure_future(lock.acquire_async(lease_ms=2_000, keep_alive=True))
@@ -177,13 +188,12 @@ def test_a_waiter_whose_lease_ended_before_it_noticed_asks_again(embedded, is_wa
         if is_watching:
             await asyncio.to_thread(until, lambda: waiting_watches(embedded))
         ((ticket, *_),) = until(lock.waiters)
-        lock.release(first)
-        until(lambda: lock.state(ticket)[0] == "gone")  # blocks the waiter's loop
+        shared_loop().call_soon_threadsafe(pause_until_expired, ticket)
         return ticket, await asyncio.wait_for(waiting, SOON_S)
 
     ticket, token = asyncio.run(scenario())
     assert token > ticket
-    assert [grant.id.number for grant in Grant.of_object(lock.client, "x")] == [token]
+    assert [grant.id.number for grant in Grant.of_object(lock.client, "x")] == [first, token]
 
 
 @pytest.mark.parametrize("callback", ["set", "cancel"])
@@ -238,22 +248,6 @@ def test_a_recreated_lock_does_not_inherit_the_renewals(embedded):
     assert lock.acquire() == 1
     until(old.renewing.done)
     assert lock.holder()[2] is None
-
-
-class Worker:
-    def fail(self, kind):
-        handle = getattr(paxos_ray.context().island, kind)("x")
-        if kind == "queue":
-            handle.put("job")
-        getattr(handle, ACQUISITIONS[kind])(lease_ms=5_000, keep_alive=True)
-        raise ConnectionError
-
-
-@each_kind
-def test_a_failed_method_that_leaves_a_kept_lease_gets_a_warning(island, kind, caplog):
-    with pytest.raises(ConnectionError):
-        island.actors("workers", Worker)["a"].fail(kind)
-    until(lambda: "Its host keeps renewing the lease" in caplog.text)
 
 
 def test_ending_a_test_island_s_session_tells_the_holder(island):

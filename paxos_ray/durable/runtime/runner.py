@@ -237,6 +237,8 @@ class Runner:
             context._is_over = True  # noqa: SLF001 - internal API
             if context._lent or context._keys:  # noqa: SLF001 - internal API
                 method_calls.finish(turn, context, cause)
+            if cause is not None or turn.is_cancelled:
+                context._let_grants_expire(turn.method)  # noqa: SLF001 - internal API
             cause = None  # its traceback references this frame and the method's variables
             current_context.reset(context_token)
             current_collections.reset(collections_token)
@@ -412,8 +414,6 @@ class Runner:
         A message has no caller to see the error, so its first failure is logged.
         """
         context = self.running[turn]
-        # The method may have acquired locks or permits, which its failure does not release.
-        context._warn_of_grants(turn.method)  # noqa: SLF001 - internal API
         retry = _retry_for(error, context)
         if turn.kind in CALLS:
             return Outcome(reply, text, retry=retry)

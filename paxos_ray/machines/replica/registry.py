@@ -53,6 +53,7 @@ from paxos_ray.machines.standard.base import (
     check_quota,
     session_of,
 )
+from paxos_ray.machines.standard.leases import LeasedObject
 from paxos_ray.machines.standard.rate_clock import ClockJump
 from paxos_ray.machines.standard.rate_limiter import RateLimiter
 from paxos_ray.machines.stored.tables import StoredTables, TablePlace
@@ -192,6 +193,13 @@ class ObjectRegistry:
         for name, limiter in self._rate_limiters.items():
             limiter.note_clock_jump(jump)
             self._set_alarm_of(name)
+
+    def note_downtime(self, stamp: int, down_ms: int) -> None:
+        """See `LeasedObject.note_downtime`."""
+        for name in sorted(name for name, due in self._alarms.due.items() if due is not None):
+            if isinstance(machine := self._machine(name), LeasedObject):
+                machine.note_downtime(stamp, down_ms)
+                self._set_alarm_of(name)
 
     def set_clock(self, clock: ClockSetting | None) -> None:
         """Set the wall clock, which determines when some durable actor timers are due."""

@@ -35,6 +35,7 @@ from paxos_ray.machines.operations import (
     SetStored,
     decode,
     may_deploy,
+    may_keep,
     runs_code,
     sends_to_code,
     without_key,
@@ -46,7 +47,7 @@ from paxos_ray.machines.replica.scheduling import HookContexts
 from paxos_ray.machines.replica.sessions import Sessions
 from paxos_ray.machines.replies import ERROR, EXPIRED, Reply
 from paxos_ray.machines.standard.base import natural
-from paxos_ray.machines.standard.rate_clock import ClockJump
+from paxos_ray.machines.standard.rate_clock import ClockJump, RateClock
 from paxos_ray.machines.stored.tables import Checkpoint, StoredTables
 from paxos_ray.machines.values.digest import digest, digesting, run_steps
 from paxos_ray.machines.values.paged_snapshot import snapshot_level
@@ -204,6 +205,9 @@ class Replica:
                 is_same_process=before[:1] == source[:1],
             )
             self._objects.note_clock_jump(jump)
+            if self.level >= Feature.LEASE_DOWNTIME and not jump.is_same_process:
+                if down_ms := RateClock().after_jump(jump).skipped_ms:
+                    self._objects.note_downtime(self.last_stamp, down_ms)
         self._clock_source = source
         self.clock = (setting.offset_ms, setting.seed)
         self._objects.set_clock(self.clock)
@@ -214,9 +218,14 @@ class Replica:
     def needs_clock(self, body: object = None) -> bool:
         """Return whether the next entry may depend on the wall clock, given its body.
 
-        An island with no deployed objects or rate limiters does not need `SetClock`.
+        An island that never had a deployed object, a rate limiter or a kept lease does not need
+        `SetClock`.
         """
-        return self.level >= Feature.WALL_CLOCK and (self._objects.uses_clock or may_deploy(body))
+        if self.level < Feature.WALL_CLOCK:
+            return False
+        if self._objects.uses_clock or may_deploy(body):
+            return True
+        return self.level >= Feature.LEASE_DOWNTIME and (self.clock is not None or may_keep(body))
 
     @property
     def failures(self) -> Failures:

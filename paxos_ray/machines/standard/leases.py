@@ -36,7 +36,7 @@ class LeasedObject(Standard):
         self.waiting: Pages[int, Any] = Pages()
         self._leases: Pages[tuple[int, int], None] = Pages()  # (expiration stamp, number)
         self._owned = BySession()
-        # The lengths of the leases that are kept alive. There may be a huge number of locks.
+        # How long each kept lease can outlast its session. There may be a huge number of locks.
         self._kept_alive: dict[int, int] | None = None
 
     def end(self, context: Context, number: int, why: str) -> None:
@@ -117,6 +117,24 @@ class LeasedObject(Standard):
         for (_, number), _ in expired:
             self.end(context, number, "expired")
         self.serve(context)
+
+    def note_downtime(self, stamp: int, down_ms: int) -> None:
+        """Count time that passed just before `stamp` against kept leases whose holders are gone.
+
+        A holder whose session is still open may have outlived the restart. Its lease is shortened
+        only if the session ends before the next renewal.
+        """
+        for number in sorted(self._owned.of(NO_SESSION)):
+            if (expires := self.held[number][2]) is not None:
+                self._end_lease(number, expires)
+                expires = max(stamp, expires - down_ms)
+                self._lease(number, expires)
+                self.reassign(number, NO_SESSION, expires)
+        kept_alive = self._kept_alive or {}
+        for number, lease_ms in kept_alive.items():
+            expires = self.held[number][2]
+            left_ms = lease_ms if expires is None else min(lease_ms, expires - stamp)
+            kept_alive[number] = max(0, left_ms - down_ms)
 
     def _outlast_session(self, context: Context, number: int, lease_ms: int) -> None:
         session, _, expires, *_ = self.held[number]

@@ -5,6 +5,7 @@ import pytest
 from paxos_ray import NotHeld, UnknownMethod
 from paxos_ray.machines import LEVEL, encode_close, encode_pass, encode_raise, value_of
 from paxos_ray.machines.level import Feature
+from paxos_ray.machines.operations import SEED_BYTES, encode_clock
 from tests.machines.shop import Shop
 
 REQUESTS = {"lock": "acquire", "semaphore": "acquire", "election": "campaign", "queue": "take"}
@@ -93,3 +94,52 @@ def test_the_replica_keeps_no_record_of_objects_whose_holder_is_gone(holder, log
     holder.change("keep_alive", 1, 500)
     log.append(encode_close(holder.session), 100)
     assert (0, 0) not in holder.replica._objects._owners
+
+
+def set_clock(log, offset_ms, process):
+    log.append(encode_clock(offset_ms, bytes(SEED_BYTES), (process, b"machine")))
+
+
+@pytest.mark.parametrize("is_closed_first", [False, True])
+def test_downtime_counts_for_a_holder_that_is_gone(holder, log, is_closed_first):
+    set_clock(log, 0, b"first")
+    holder.change("keep_alive", 1, 5_000)
+    if is_closed_first:
+        log.append(encode_close(holder.session))
+    set_clock(log, 1_050, b"second")  # 50 ms of each jump may be drift
+    holder.twin()
+    set_clock(log, 3_100, b"third")
+    log.append(encode_close(holder.session))
+    assert holder.replica.due() == 2_000
+    assert holder.holds_at(1_999) == [1]
+    assert holder.holds_at(2_000) == [2]
+
+
+def test_a_holder_that_outlives_a_restart_keeps_its_whole_lease(holder, log):
+    set_clock(log, 0, b"first")
+    holder.change("keep_alive", 1, 500)
+    set_clock(log, 3_600_000, b"second")
+    assert holder.holds_at(499) == [1]
+    holder.change("keep_alive", 1, 500)
+    log.append(encode_close(holder.session))
+    assert holder.holds_at(998) == [1]
+    assert holder.holds_at(999) == [2]
+
+
+def test_a_clock_that_jumps_in_a_running_process_is_not_downtime(holder, log):
+    set_clock(log, 0, b"first")
+    holder.change("keep_alive", 1, 500)
+    log.append(encode_close(holder.session))
+    set_clock(log, 3_600_000, b"first")
+    assert holder.holds_at(499) == [1]
+
+
+def test_the_previous_level_ignores_downtime_as_the_previous_release_does(log):
+    log.append(encode_raise(Feature.LEASE_DOWNTIME - 1, ()))
+    holder = Caller(log, "lock")
+    set_clock(log, 0, b"first")
+    holder.change("acquire")
+    holder.change("keep_alive", 1, 500)
+    log.append(encode_close(holder.session))
+    set_clock(log, 3_600_000, b"second")
+    assert holder.holds_at(499) == [1]

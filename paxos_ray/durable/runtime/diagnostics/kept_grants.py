@@ -36,7 +36,7 @@ _IN_PROCESS: Final = "the step's process, not to the run, so it is freed as soon
 def warn_of_kept_grants(attempt: Attempt, outcome: Entry, warn: Callable[[str], None]) -> None:
     """Warn about the grants that a successful attempt still holds.
 
-    For failed attempts, see `ActorContext._warn_of_grants`.
+    For failed attempts, see `ActorContext._let_grants_expire`.
     """
     kinds = end_step(attempt.context)
     for kind in kinds if outcome.kind == RESULT else ():

@@ -85,7 +85,6 @@ class StepOutcomes:
         if attempt.failed_children is not None:
             attempt.failed_children.note_end(error, is_stopped=attempt.is_over)
         attempt.context._note_failure(error)  # noqa: SLF001 - internal API
-        attempt.context._warn_of_grants(f"the step {attempt.method}")  # noqa: SLF001
         with HomeClientScope(self._client):
             error = for_user(error, actor=None, exit_advice=STEP_EXIT_ADVICE)
             # Ray wraps a task's exception in its own class, which cannot be stored.

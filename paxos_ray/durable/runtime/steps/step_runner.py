@@ -322,6 +322,8 @@ class StepRunner:
             repeats.pop(attempt.context, None)
         if attempt.context._ids:  # noqa: SLF001 - internal API
             attempt.context._end_calls(entry.kind == RESULT)  # noqa: SLF001 - internal API
+        if entry.kind != RESULT or attempt.is_over:
+            attempt.context._let_grants_expire(f"the step {attempt.method}")  # noqa: SLF001
         if step_grants:
             warn_of_kept_grants(attempt, entry, self._runner.warn)
         if attempt.callees and entry.kind == RESULT and not attempt.step.options.undo:

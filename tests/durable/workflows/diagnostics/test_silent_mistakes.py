@@ -218,6 +218,6 @@ def test_a_failure_that_keeps_a_lock_causes_a_warning(island, caplog, method):
             getattr(job, method)(how)
         island.advance(0)
     (warning,) = until(lambda: caplog.messages)
-    assert "failed without releasing a Lock" in warning
-    island.shutdown()  # the next test must not see the warnings for the two locks that are left
+    assert "failed without releasing it, so it expires in 60,000 ms" in warning
+    island.shutdown()  # the next test must not see the warning for the lease that is left
     until(lambda: sum("has lost lock" in message for message in caplog.messages) == 2)
