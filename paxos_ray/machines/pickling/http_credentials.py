@@ -265,7 +265,7 @@ def _parts(value: Any) -> Iterable[object]:
     if type(value) is dict:
         return value.values()
     if type(value) in _CONTAINERS or _is_named_tuple(value):
-        return iter(value)
+        return list(value)
     return _attributes(value).values()
 
 
