@@ -64,7 +64,7 @@ def launch(
         ),
         After("as_json"),
     ] = False,
-    create: Create = True,
+    create: Create = None,
 ) -> None:
     """Launch an island.
 
