@@ -315,7 +315,7 @@ class MigrationPlan:
         return max(namesakes, key=lambda each: each.since, default=None)
 
     def _check_new(self, new: Migration, function: Migrate, given: GivenMigrations) -> None:
-        """Warn if a new migration duplicates a known one. Raises `MigrationChanged`."""
+        """Raise `MigrationChanged` if a new migration duplicates a known one, or warn if it may."""
         used = global_names(function.__code__) if isinstance(function, FunctionType) else ()
         for known in self._all():
             name = short_name(known.name)
@@ -327,19 +327,10 @@ class MigrationPlan:
                     name,
                 )
             elif name not in given.functions and self._has_same_code(known, new, function):
-                if name == migration_name(function):
-                    raise MigrationChanged(
-                        f"the function for the migration {new.name} is known as {name}. Nothing "
-                        "was deployed. Keep that name, or pass it under both names to run it "
-                        "again"
-                    )
-                log.warning(
-                    "the new migration %s has the same code as %s, and runs even for actors that "
-                    "have already run that one. To just rename a function, pass migrate={%r: "
-                    "function}",
-                    new.name,
-                    name,
-                    name,
+                raise MigrationChanged(
+                    f"the function for the migration {new.name} is known as {name}. Nothing was "
+                    f"deployed. Keep that name with migrate={{{name!r}: function}}, or pass it "
+                    "under both names to run it again"
                 )
 
     def _append(self, new: Migration) -> None:

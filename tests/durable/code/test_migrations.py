@@ -118,7 +118,7 @@ def test_a_migration_that_failed_can_be_corrected_after_going_back(deploy, accou
     assert balances(accounts) == [500, 500]
 
 
-def test_a_renamed_function_is_pointed_out(deploy, accounts, caplog):
+def test_a_renamed_function_does_not_run_again(deploy, accounts):
     def first(account):
         account.balance += 1
 
@@ -128,8 +128,10 @@ def test_a_renamed_function_is_pointed_out(deploy, accounts, caplog):
     assert deploy(2, migrate=first)["busy"].read() == 6
     deploy(3, migrate={"first": renamed})
     assert balances(accounts) == [6, 6]
-    deploy(4, migrate=renamed)
-    assert "renamed has the same code as first" in caplog.text
+    with pytest.raises(paxos_ray.MigrationChanged, match="renamed is known as first"):
+        deploy(4, migrate=renamed)
+    assert balances(accounts) == [6, 6]
+    deploy(4, migrate={"first": renamed, "renamed": renamed})
     assert balances(accounts) == [7, 7]
 
 
