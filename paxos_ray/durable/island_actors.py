@@ -201,6 +201,7 @@ class IslandActors(IslandObjects):
         persist across later deployments until one passes both `env_file` and `adopt_environment`.
         New values are treated like new `ray_options`. This program's own environment is not
         modified, except on a test or embedded island, which sets the variables until it shuts down.
+        New pickled code raises `InvalidClass` if it has a global that was set from one of them.
 
         #### What counts as new code
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 from paxos_ray.durable.code.mock_placeholders import reduce_autospec
 from paxos_ray.durable.code.process_values import reduce_fresh
 from paxos_ray.durable.data.deployment_fields import Code
+from paxos_ray.machines.classes.deployed_class import is_secret
 from paxos_ray.machines.pickling.by_name import named_member
 from paxos_ray.machines.pickling.by_value import Key, pack_with_code
 from paxos_ray.machines.pickling.user_modules import is_user_module
@@ -111,18 +112,6 @@ def is_mock(value: Any) -> bool:
     """Return whether a value was created by `unittest.mock`."""
     mock = sys.modules.get("unittest.mock")
     return mock is not None and issubclass(type(value), mock.NonCallableMock)
-
-
-def is_secret(value: Any) -> bool:
-    """Return whether a value is a pydantic secret that is not empty."""
-    return issubclass(type(value), secret_types()) and bool(value.get_secret_value())
-
-
-def secret_types() -> tuple[type, ...]:
-    """Return pydantic's secret types. Empty unless the program has imported pydantic."""
-    modules = map(sys.modules.get, ("pydantic.types", "pydantic.v1.types"))
-    names = "Secret", "SecretStr", "SecretBytes"
-    return tuple(getattr(each, name) for each in modules for name in names if hasattr(each, name))
 
 
 def _global_variables(preferred: str) -> dict[int, Key]:

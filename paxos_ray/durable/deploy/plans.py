@@ -21,6 +21,7 @@ from paxos_ray.client.home import HomeClientScope
 from paxos_ray.durable.calling.port import call_store
 from paxos_ray.durable.code import deployment
 from paxos_ray.durable.code.code_reader import unwrap
+from paxos_ray.durable.code.early_variables import refuse_early_variables
 from paxos_ray.durable.code.migrations import GivenMigrations
 from paxos_ray.durable.code.program_hosts import ProgramHosts
 from paxos_ray.durable.data.deployment_fields import (
@@ -273,6 +274,8 @@ def successor(
             is_comparable = current is None or current["python"] == code["python"]
             stored = b"" if current is None or is_comparable else current["arguments"]
             refuse_secret_arguments(wanted.args, wanted.kwargs, stored)
+            if source_of(code) is None:
+                refuse_early_variables(wanted.cls, wanted.variable_values)
         new = deployment.successor(
             current, wanted.cls, code, settings, wanted.migrations, failed_migrations
         )

@@ -8,9 +8,10 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from paxos_ray.durable.code.class_survey import NamedValue
-from paxos_ray.durable.code.local_values import is_secret, reduce_deployed, secret_types
+from paxos_ray.durable.code.local_values import reduce_deployed
 from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.classes.constant_finder import cells, defaults_of
+from paxos_ray.machines.classes.deployed_class import is_secret, secret_types
 from paxos_ray.machines.errors import InvalidArguments, InvalidClass
 from paxos_ray.machines.pickling.by_value import pack_with_code
 from paxos_ray.machines.pickling.bytecode import global_names

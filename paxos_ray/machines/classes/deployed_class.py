@@ -39,6 +39,7 @@ from paxos_ray.machines.pickling.by_value import (
     load_class,
     pack,
     pack_class,
+    pack_with_code,
     was_sent,
 )
 from paxos_ray.machines.pickling.fingerprint import fingerprint, fingerprints
@@ -210,6 +211,27 @@ def pack_for_deployment(cls: type) -> tuple[str, bytes]:
                     f". It refers to {culprit}: create that value inside the method that needs it"
                 )
         raise InvalidClass(why) from error
+
+
+def has_secret(*code: object) -> bool:
+    """Return whether the pickle of these classes or functions would contain a secret."""
+    parts: list[Any] = []
+    if secret_types():
+        with suppress(Exception):  # the deployment reports what cannot be pickled
+            pack_with_code(code, parts.append)
+    return any(map(is_secret, parts))
+
+
+def is_secret(value: Any) -> bool:
+    """Return whether a value is a pydantic secret that is not empty."""
+    return issubclass(type(value), secret_types()) and bool(value.get_secret_value())
+
+
+def secret_types() -> tuple[type, ...]:
+    """Return pydantic's secret types. Empty unless the program has imported pydantic."""
+    modules = map(sys.modules.get, ("pydantic.types", "pydantic.v1.types"))
+    names = "Secret", "SecretStr", "SecretBytes"
+    return tuple(getattr(each, name) for each in modules for name in names if hasattr(each, name))
 
 
 def fingerprints_of(cls: type) -> Iterator[str]:
