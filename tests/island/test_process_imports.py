@@ -28,8 +28,8 @@ class Process(NamedTuple):
 
 
 PROCESSES = {
-    "launching program": Process("island.launch", 594, "durable.host durable.runtime"),
-    "citizen": Process("citizen.actor", 444, "client.client coordinator durable.host handles"),
+    "launching program": Process("island.launch", 596, "durable.host durable.runtime"),
+    "citizen": Process("citizen.actor", 446, "client.client coordinator durable.host handles"),
     "starter": Process("transport.starter transport.registry", 221, "citizen storage"),
     "detached step": Process(
         "hosting.step_actor durable.runtime.detached.detached transport.registry",
