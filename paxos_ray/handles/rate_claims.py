@@ -42,6 +42,20 @@ from paxos_ray.wire.errors import (
 _RENEW_AFTER: Final = 1 / 3
 """When to claim a grant again, as a fraction of the time for which a claim holds."""
 
+_EXTRA_MS_PER_CLAIM: Final = 10
+
+_unreceived: set[Claim] = set()
+"""This process's claims whose callers have yet to resume."""
+
+
+def extra_claim_ms() -> int:
+    """Return how much longer a new request's claim should hold.
+
+    A burst of coroutines can leave thousands of grants unreceived. Claiming each one every second
+    would then starve the calls and the threads that they are waiting for.
+    """
+    return _EXTRA_MS_PER_CLAIM * len(_unreceived)
+
 
 class Claim:
     """One request for quota, from its call until its grant is received or discarded.
@@ -196,6 +210,7 @@ class Claim:
         return True
 
     def _announce(self) -> None:
+        _unreceived.add(self)
         news, self._news = self._news, Response()
         news.set_result(None)
 
@@ -216,6 +231,7 @@ class Claim:
         spawn(self._withdraw(self._cancel()))  # the cancellation precedes the caller's next call
 
     def _stop(self) -> None:
+        _unreceived.discard(self)
         if self._task is not None:
             self._task.cancel()
 

@@ -9,7 +9,7 @@ from paxos_ray.client.client import Client
 from paxos_ray.client.outages import timed_out
 from paxos_ray.handles import acquisition
 from paxos_ray.handles.acquisition import GrantingHandle
-from paxos_ray.handles.rate_claims import Claim
+from paxos_ray.handles.rate_claims import Claim, extra_claim_ms
 from paxos_ray.handles.rate_values import plain_arguments
 from paxos_ray.handles.standard import ChangeMethod, QueryMethod
 from paxos_ray.handles.steps import NotSent, Steps, ask, has_time, send, wait, wait_async
@@ -86,6 +86,9 @@ class RateLimiter(GrantingHandle):
     claim its grant within three seconds, all of its requests are passed over. The client claims
     grants in the background, so a blocked event loop or a full backlog costs nothing. A process
     that was paused or cut off asks again, from the back of the wait queue.
+
+    Both delays grow by 10 ms for each grant that the process's callers had not yet received when
+    the request was made, up to `session_ms`.
     """
 
     __slots__ = ()
@@ -160,11 +163,12 @@ class RateLimiter(GrantingHandle):
 
     def _acquire(self, amount: Amount, key: Key) -> Steps[RateGrant]:
         deadline: Deadline = yield None
-        claim_ms, is_retry = acquisition.CLAIM_MS, False
+        least_claim_ms, is_retry = acquisition.CLAIM_MS, False
         while True:
             sent_at, may_wait = real_time.monotonic(), not deadline.expired
             # On a test island, time would pass faster than a waiter can claim its offer.
             if may_wait and self.client.link.has_real_time:
+                claim_ms = least_claim_ms + extra_claim_ms()
                 claim_s = claim_ms / 1000
                 request = yield from send(self._await_offer, claim_ms, amount, key)
             else:
@@ -178,7 +182,7 @@ class RateLimiter(GrantingHandle):
             if deadline.expired and (had_to_wait or is_retry):
                 delay_ms = request.result()[2] if had_to_wait else None
                 raise (yield from self._timeout_error(amount, key, delay_ms))
-            claim_ms *= 2  # a slow connection or a paused process needs more time
+            least_claim_ms *= 2  # a slow connection or a paused process needs more time
             is_retry = True
 
     def _timeout_error(self, amount: Amount, key: Key, delay_ms: int | None) -> Steps[TimedOut]:

@@ -10,7 +10,7 @@ import pytest
 from paxos_ray import embed
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.response import Response
-from paxos_ray.handles import acquisition
+from paxos_ray.handles import acquisition, rate_claims
 from tests.support.soon import SOON_S, until, until_async
 
 HOUR_S = 3_600
@@ -93,6 +93,26 @@ def test_coroutines_that_compute_use_one_grant_each(island, short_claims):
 
     asyncio.run(scenario())
     assert limiter.usage() == [("", 20, 0)]
+
+
+def test_a_burst_s_later_claims_need_fewer_renewals(island):
+    limiter = island.rate_limiter("x", 100, period_s=HOUR_S)
+    claims = machine_of(island)._claims
+
+    async def scenario():
+        burst = [asyncio.ensure_future(limiter.acquire_async()) for _ in range(50)]
+        last = asyncio.ensure_future(request_last())
+        await asyncio.gather(*burst, last)
+
+    async def request_last():
+        until(lambda: len(rate_claims._unreceived) >= 50)
+        acquiring = limiter.acquire_async()
+        acquiring.send(None)  # sends the request, without letting the others resume
+        claim_ms = until(lambda: claims._terms.get(51)).claim_ms
+        acquiring.close()
+        assert claim_ms >= acquisition.CLAIM_MS + 500
+
+    asyncio.run(scenario())
 
 
 def test_a_late_caller_s_period_begins_when_it_receives_the_grant(island, short_claims):
