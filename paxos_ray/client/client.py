@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from paxos_ray import real_time
 from paxos_ray.client import blocking
 from paxos_ray.client.citizen_directory import CitizenDirectory
-from paxos_ray.client.encodable import PLACEHOLDER, encodable
+from paxos_ray.client.encodable import PLACEHOLDER, check_sizes, encodable
 from paxos_ray.client.event_loop import Waker, in_thread, shared_loop
 from paxos_ray.client.flow_control import FlowControl, weigh
 from paxos_ray.client.home import IslandClient, IslandId, home, home_client
@@ -44,6 +44,7 @@ from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
 from paxos_ray.retry import spawn
 from paxos_ray.wire import calls
 from paxos_ray.wire.codec import seal, unseal
@@ -195,10 +196,13 @@ class Client(IslandClient):
         """Apply an operation exactly once, after this client's earlier operations.
 
         If too many calls are pending, waits up to `patience_s` seconds for capacity, or forever if
-        it is None. If this raises `Overloaded`, the operation was not sent. See `FlowControl.wait`.
+        it is None. If this raises `Overloaded` or `TooLarge`, the operation was not sent. See
+        `FlowControl.wait`.
         """
         refuse_nested_call(self.island)
         weight = weigh(operation)
+        if weight > MAX_NAME_LENGTH or len(operation[0]) > MAX_NAME_LENGTH:
+            check_sizes(operation)
         if not self.flow_control.enter(weight):
             self.flow_control.wait(weight, patience_s)
         return self._write_admitted(operation, weight)
@@ -209,6 +213,8 @@ class Client(IslandClient):
         """Async version of `write`."""
         refuse_nested_call(self.island)
         weight = weigh(operation)
+        if weight > MAX_NAME_LENGTH or len(operation[0]) > MAX_NAME_LENGTH:
+            check_sizes(operation)
         if not self.flow_control.enter(weight):
             await self.flow_control.wait_async(weight, patience_s)
         return self._write_admitted(operation, weight)

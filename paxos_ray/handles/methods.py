@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self, Unpack
 from paxos_ray import real_time
 from paxos_ray.client import feature_level
 from paxos_ray.client.client import Client
+from paxos_ray.client.encodable import check_sizes
 from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.interfaces import ArgumentFailed, References
 from paxos_ray.client.lending import lenders, lent_variables
@@ -48,6 +49,7 @@ from paxos_ray.machines.operations import REGISTRY, unqualified
 from paxos_ray.machines.pickling.result_size import result_size
 from paxos_ray.machines.standard.declarations import declaration_of
 from paxos_ray.machines.values.checks import Duration, milliseconds, seconds
+from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
 from paxos_ray.wire.errors import InvalidArgument, IslandError, Overloaded, PaxosError
 
 if TYPE_CHECKING:
@@ -413,6 +415,8 @@ class Method[T](Identified):
             )
         # The pickle of a replicated method's arguments may differ between citizens.
         size = result_size((args, kwargs)) if type(context) is Context else weigh(operation)
+        if max(size, len(operation[0])) > MAX_NAME_LENGTH and type(context) is not Context:
+            check_sizes(operation)
         if context is None and self._key is None and task_origin.get():
             self._warn_of_repeat(operation)
         if (key := self._key_for(operation, args, kwargs)) is not None:

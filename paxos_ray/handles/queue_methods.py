@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
+from paxos_ray.client.encodable import check_sizes
 from paxos_ray.client.response import Response
 from paxos_ray.handles.deliveries import Taken, block_of, reason_of
 from paxos_ray.handles.idempotency import IdempotencyKey
@@ -20,7 +21,7 @@ from paxos_ray.handles.standard import (
 )
 from paxos_ray.handles.typed import Convert, DecodedResponse, UnreadableValue, convert_values
 from paxos_ray.machines import Context, Operation
-from paxos_ray.machines.errors import InvalidArguments
+from paxos_ray.machines.errors import InvalidArguments, TooLarge
 from paxos_ray.machines.standard.queue import KEPT_FROM
 from paxos_ray.machines.standard.queue_items import TAKEN
 from paxos_ray.wire.errors import InvalidArgument
@@ -101,7 +102,9 @@ class DeliveryMethod[**P, R](QueueChange[P, R]):
         block = block_of(queue.client, queue.name, args[0]) if args else None
         try:
             operation = super().operation(queue, args)
-        except InvalidArguments as error:
+            if block is not None:  # a call that the client then refuses would not settle it
+                check_sizes(operation[0])
+        except (InvalidArguments, TooLarge) as error:
             if block is not None and self.name == "answer":
                 block.refused_answer = reason_of(error)
             raise

@@ -80,8 +80,8 @@ class QueryWrites(MachineError, RuntimeError):
 class TooLarge(MachineError, ValueError):
     """A call or its result exceeds a size limit.
 
-    The arguments are larger than the class allows, a transaction has too many parts, or the result
-    is larger than `Limits.answer_bytes`. The message suggests a fix.
+    A name, key or value is too large, the arguments are larger than the class allows, a transaction
+    has too many parts, or the result exceeds `Limits.answer_bytes`. The message suggests a fix.
     """
 
 

@@ -45,6 +45,7 @@ from paxos_ray.machines.errors import (
 )
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.values.checks import text
+from paxos_ray.machines.values.sizes import within_name_limit
 from paxos_ray.released_names import keep_names
 
 
@@ -293,7 +294,8 @@ class RunContext(ContextOfRun):
         lose nothing, and resume once you send them down the new path explicitly, as in
         `if context().patched("check first") or context().key in {"order 17", "order 18"}`.
         """
-        return self._execution.patched(text("a patch's name", name))
+        name = within_name_limit("a patch's name", text("a patch's name", name))
+        return self._execution.patched(name)
 
     # -- for handles ----------------------------------------------------------------------------
 

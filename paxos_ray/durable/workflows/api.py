@@ -34,6 +34,7 @@ from paxos_ray.handles.sending import Call
 from paxos_ray.machines.classes.decorators import ON_FAILURE_MARK, PINNED, WORKFLOW_MARK
 from paxos_ray.machines.errors import InvalidClass, NoContext
 from paxos_ray.machines.values.checks import Duration, flag, integer, seconds, text
+from paxos_ray.machines.values.sizes import within_name_limit
 from paxos_ray.wire.errors import InvalidArgument
 
 _MAX_NAME_LENGTH: Final = 80
@@ -544,7 +545,7 @@ class StepCaller:
         if key is not None:
             changed["key"] = text("key", key)
         if name is not None:
-            changed["name"] = text("name", name)
+            changed["name"] = within_name_limit("a step's name", text("name", name))
         if label is not None:
             changed["label"] = _checked_label(label)
         if idempotency_keys is not None:

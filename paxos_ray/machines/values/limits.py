@@ -18,7 +18,8 @@ Bodies share equal parts, so a small body can describe a huge or even infinite v
 MAX_BYTES = 64 << 20
 """The maximum total size of the strings, bytes and large integers in a value.
 
-Every occurrence counts. A value that is a single string or bytes object can be any size.
+Every occurrence counts. Citizens accept a lone string or number of any size, because old logs and
+states contain them. Clients refuse to store one (see `client.encodable`).
 """
 
 _ATOMS = frozenset((bool, int, float, str, bytes, bytearray, type(None)))
@@ -39,7 +40,7 @@ def is_plain(value: Any, depth: int = MAX_DEPTH) -> bool:
 def size_of(value: Any, depth: int = MAX_DEPTH) -> Size | None:
     """Return a value's size, or None if it is not plain, exceeds `depth` or is too large."""
     if type(value) in _ATOMS:
-        return 1, 0, 0, False  # a lone string can be any size
+        return 1, 0, 0, False  # see `MAX_BYTES`
     if type(value) in EXTENDED:
         return (1, 0, 0, True) if is_normalized(value) else None
     return _size(value, depth, {})

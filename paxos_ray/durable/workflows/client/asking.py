@@ -56,6 +56,7 @@ from paxos_ray.machines.operations import with_key
 from paxos_ray.machines.replies import RAISED
 from paxos_ray.machines.values.checks import Duration, text
 from paxos_ray.machines.values.scalar_types import ATOMS
+from paxos_ray.machines.values.sizes import within_name_limit
 from paxos_ray.wire.errors import Overloaded, TimedOut
 from paxos_ray.wire.large_values import Content
 
@@ -105,7 +106,7 @@ class Asking:
         self._run = run
         self._handle = handle
         self._owner = owner
-        self._name = text("a request's name", name)
+        self._name = within_name_limit("a request's name", text("a request's name", name))
         self._limit_s = limit_of(timeout_s)
         self._began = real_time.monotonic()
         self._dependency: Dependency | None = None

@@ -74,6 +74,7 @@ from paxos_ray.machines.operations import Operation
 from paxos_ray.machines.values.checks import Duration, flag, text
 from paxos_ray.machines.values.reprs import escaped
 from paxos_ray.machines.values.scalar_types import ATOMS
+from paxos_ray.machines.values.sizes import within_name_limit
 from paxos_ray.retry import Deadline
 from paxos_ray.wire.errors import (
     InvalidArgument,
@@ -194,7 +195,7 @@ class RunRequests:
         compare_by: str | None,
     ) -> None:
         """See `Run.signal`."""
-        name = text("a signal's name", name)
+        name = within_name_limit("a signal's name", text("a signal's name", name))
         if name.startswith(REQUEST_MARK):  # the name may come from a URL
             raise InvalidArguments(f"the signal name {name!r} is reserved for requests: use ask")
         key = IdempotencyKey.checked(idempotency_key, ttl_ms)
