@@ -165,18 +165,6 @@ class RequestSpec[T]:
         yield from ()
         return status
 
-    def note_confirmation(self) -> None:
-        """Record that the call that confirms the request is about to be sent."""
-
-    def status_when_gone(self, cancel_result: str) -> RequestStatus:
-        """Return the state of a request that its confirmation found to be gone."""
-        return PASSED_OVER if cancel_result == PASSED else LOST
-
-    def timeout_error(self, answer: tuple[Any, ...]) -> Steps[TimedOut]:
-        """Build the error for a withdrawn request. `answer` is empty if its session ended."""
-        yield from ()
-        return timed_out(f"{self.handle!r}: {self.timeout_message}; the request was withdrawn")
-
     def value(self, answer: tuple[Any, ...], payload: Any) -> T:
         """Build the caller's result.
 
@@ -240,8 +228,7 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
             answer, status = yield from _final_status(spec, response, confirm)
             if status.state == "held":
                 accepted = yield from spec.accept(answer, status)
-                if accepted is None:  # it may have arrived too late
-                    claim_ms = min(2 * claim_ms, _MAX_CLAIM_MS)
+                if accepted is None:
                     response = None
                     continue
                 try:
@@ -267,7 +254,9 @@ def obtain(spec: RequestSpec[Any]) -> Steps[tuple[tuple[Any, ...], Any]]:
                 raise NotHeld(f"{spec.handle!r}: retired while request {answer[1]} was waiting")
             # If the session had already ended, the request was never queued, so retry it once.
             if status is WAITING or ((tried or answer) and not (yield from has_time())):
-                raise (yield from spec.timeout_error(answer))
+                raise timed_out(
+                    f"{spec.handle!r}: {spec.timeout_message}; the request was withdrawn"
+                )
             tried = True
     except MachineError:  # rejected or lost, so there is nothing to withdraw
         raise
@@ -407,7 +396,6 @@ def _final_status(
         return answer, status
     # The session may have ended in the meantime, which a client only learns from its next write.
     # This `cancel` is such a write, and changes nothing if the grant still exists.
-    spec.note_confirmation()
     confirmed = yield from _cancel(spec, answer, confirm or spec.handle.cancel, status)
     if confirmed is WAITING and status is not WAITING:
         return answer, SESSION_ENDED
@@ -448,10 +436,8 @@ def _cancel(
         return SESSION_ENDED
     if cancel_result == "cancelled":
         return WAITING
-    if isinstance(cancel_result, tuple):  # this confirmation returns the grant's value
-        return RequestStatus("held", cancel_result)
     if cancel_result != spec.granted_word:
-        return spec.status_when_gone(cancel_result)
+        return PASSED_OVER if cancel_result == PASSED else LOST
     return known if known.state == "held" else (yield from spec.query_status(answer))
 
 
