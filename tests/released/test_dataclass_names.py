@@ -36,7 +36,7 @@ class Till:
     def cents(self):
         return self.price.cents + {extra}
 
-def migrate(till):
+def migrate(till, release={extra}):
     till.price = Price(100 * till.price.cents)
     return till
 """
