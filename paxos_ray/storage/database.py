@@ -18,7 +18,9 @@ from paxos_ray.fork_safety import module_lock, temporary_change
 from paxos_ray.system_resources import never_free
 from paxos_ray.wire.errors import StorageError
 
-_VFS: Final = "cksmvfs"
+SUMMING_VFS: Final = "cksmvfs"
+"""The name of the VFS that maintains page checksums."""
+
 _FLAGS: Final = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI
 # Guards APSW's process-wide defaults.
 _defaults_lock = module_lock(globals(), "_defaults_lock", threading.RLock)
@@ -26,7 +28,9 @@ _paths: Final = WeakKeyDictionary[apsw.Connection, Path]()
 _inherited: Final[dict[apsw.Connection, Path]] = {}  # connections inherited across a fork
 
 
-def connect(path: Path | None = None, wait_s: float = 5.0) -> apsw.Connection:
+def connect(
+    path: Path | None = None, wait_s: float = 5.0, vfs: str = SUMMING_VFS
+) -> apsw.Connection:
     """Open an existing file, or an in-memory database if no path is given.
 
     Statements wait up to `wait_s` seconds for a locked file. A statement that returns rows, as many
@@ -40,7 +44,7 @@ def connect(path: Path | None = None, wait_s: float = 5.0) -> apsw.Connection:
             "PyPI"
         )
         raise StorageError(path or "SQLite", why) from None
-    db = _open_without_hooks(":memory:" if path is None else path.absolute().as_uri(), _VFS)
+    db = _open_without_hooks(":memory:" if path is None else path.absolute().as_uri(), vfs)
     db.set_busy_timeout(int(wait_s * 1000))
     # Always on, because an erasure cannot find old row versions in free space.
     db.execute("PRAGMA secure_delete = ON").fetchall()
@@ -110,7 +114,7 @@ def _load_extension() -> None:
     """
     with _defaults_lock:
         names = apsw.vfs_names()
-        if _VFS not in names:
+        if SUMMING_VFS not in names:
             with temporary_change(lambda: apsw.set_default_vfs(names[0])):
                 apsw.set_default_vfs("unix")
                 apsw.sqlite_extra.load(_open_without_hooks(":memory:", "unix"), "cksumvfs")

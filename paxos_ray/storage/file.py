@@ -572,6 +572,8 @@ class CitizenFile:
             before = [self._entry(row).body for row in rows if row[0] <= vote.committed]
             pending = [self._entry(row).body for row in rows if row[0] > vote.committed]
             in_force = before[-1] if before else self._start(vote)
+            if in_force is not None and _is_outdated(vote, in_force, top):
+                raise StorageError(self.path, "its vote is out of date: the disk has lost a write")
             governments = () if in_force is None else (in_force, *pending)
             return FileSummary(top, reach, self._reflected(), governments)
 
@@ -709,6 +711,16 @@ class CitizenFile:
 
     def _damaged(self, part: str) -> StorageError:
         return StorageError(self.path, f"the stored {part} is damaged")
+
+
+def _is_outdated(vote: Vote, government: Government, top: Position) -> bool:
+    """Return whether `vote` predates the log that ends at `top`, with `government` in force.
+
+    A sole voter has made no promise that another citizen relies on.
+    """
+    promised = Ballot(vote.promised_number, vote.promised_id)
+    has_lost_promise = promised < government.ballot and len(government.parliament) > 1
+    return has_lost_promise or government.number < top.government
 
 
 class Damaged(StorageError):

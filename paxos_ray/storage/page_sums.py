@@ -28,8 +28,10 @@ MAX_CONVERTED_BYTES: Final = 32 << 20
 WRONG_PAGE: Final = "a page is damaged: its checksum is wrong"
 WRONG_HEADER: Final = "its header is damaged"
 
+RESERVE_OFFSET: Final = 20
+"""Where the SQLite file header states how many bytes of each page are reserved."""
+
 _SUM_BYTES: Final = 8
-_RESERVE_OFFSET: Final = 20  # in the SQLite file header
 _NO_ROOM: Final = "there is not enough disk space for the conversion"
 
 
@@ -114,7 +116,7 @@ def _has_unsummed_page_of(wal: Path, path: Path) -> bool:
     Such a page proves that the WAL belongs to this file, not to an earlier file that it replaced.
     """
     with path.open("rb") as file, closing(connect()) as db:
-        if os.pread(file.fileno(), 1, _RESERVE_OFFSET) != bytes([_SUM_BYTES]):
+        if os.pread(file.fileno(), 1, RESERVE_OFFSET) != bytes([_SUM_BYTES]):
             return False
         return any(
             os.pread(file.fileno(), len(page), index * len(page)) == page

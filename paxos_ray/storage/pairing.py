@@ -16,7 +16,7 @@ from paxos_ray.machines.stored.file import UnreadableState
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.machines.values.digest import run_steps
 from paxos_ray.machines.values.plain_pickle import dumps, loads
-from paxos_ray.storage.file import CitizenFile
+from paxos_ray.storage.file import CitizenFile, as_storage_error
 from paxos_ray.storage.state_file import SqliteStateFile
 from paxos_ray.wire.errors import StorageError
 
@@ -61,9 +61,10 @@ def note_suspicion(citizen_file: Path) -> None:
 
 
 def check_if_suspect(file: CitizenFile) -> None:
-    """Read the entire state file if `note_suspicion` was called.
+    """Read the entire state file if `note_suspicion` was called or a write may have been lost.
 
-    If this read also fails, mark the file as damaged and raise `StorageError`.
+    Raises `StorageError` if this read fails. After `note_suspicion`, the file is also marked as
+    damaged.
     """
     if _suspicion_path(file.path).exists():
         try:
@@ -74,6 +75,14 @@ def check_if_suspect(file: CitizenFile) -> None:
         finally:
             with suppress(OSError):
                 _suspicion_path(file.path).unlink()
+    if file.labels():
+        with closing(SqliteStateFile(state_path(file.path))) as state_file:
+            if state_file.expected.are_outdated:
+                state_file.truncate_wal()
+                with as_storage_error(state_file.path):
+                    state_file.expected.read_all()  # first, so that these are the checked pages
+                check_rows(file)
+                state_file.expected.save()
 
 
 def forget_damage(citizen_file: Path) -> None:

@@ -176,8 +176,8 @@ def write_part(copy: SqliteStateFile, part: CopyPart, on_step: Callable[[], obje
         if head is not None:
             transaction.set_head(head)
         transaction.numbers = Numbers(new_id(), part.last, part.last, source, began)
-    if head is not None:  # the copy may be read from now on
-        copy.use_wal()
+    if part.builds_index or head is not None:  # the copy may be read from now on
+        copy.use_wal(on_step)
     return sum(len(key) + _SORTED_KEY_BYTES for _, (key, _) in rows)
 
 

@@ -43,11 +43,13 @@ _ABOVE_ALL_NUMBERS: Final = 1 << 62
 class SqliteTransaction:
     """The `Transaction` for a real file, on a connection with an open transaction.
 
-    The caller stores `numbers` and commits. See `SqliteStateFile.transaction`.
+    The caller stores `numbers` and commits. See `SqliteStateFile.transaction`. `commit_part`
+    commits the changes so far and begins another transaction.
     """
 
-    def __init__(self, db: apsw.Connection) -> None:
+    def __init__(self, db: apsw.Connection, commit_part: Callable[[], None]) -> None:
         self._db = db
+        self._commit_part = commit_part
         self.numbers = numbers_in(db)
         """The file's `Numbers`, which are stored at the end of the transaction."""
         self.cleared: list[int] = []
@@ -87,9 +89,7 @@ class SqliteTransaction:
             self._uncommitted_bytes += sum(len(key) + len(value) for key, value in rows)
             if self._uncommitted_bytes > FIRST_COMMIT_BYTES:
                 self._uncommitted_bytes = 0
-                self._db.execute("COMMIT")
-                self._db.execute("PRAGMA wal_checkpoint").fetchall()
-                self._db.execute("BEGIN IMMEDIATE")
+                self._commit_part()
 
     def set_head(self, pieces: Iterable[bytes]) -> None:
         """Replace the head. A null terminator shows readers that no piece is missing."""

@@ -15,9 +15,11 @@ log = logging.getLogger("paxos_ray")
 SPARE = "-spare"
 """The suffix of the spare hard link to a write-ahead log."""
 
+FRAME_HEADER_BYTES = 24
+"""The size of the header before each page in a log."""
+
 _READ_BYTES = 1 << 20
 _HEADER_BYTES = 32
-_FRAME_HEADER_BYTES = 24
 _MAX_PAGE_BYTES = 1 << 16
 _NOT_WRITABLE = errno.ENOENT, errno.EACCES, errno.EROFS, errno.ENOSPC, errno.EDQUOT
 
@@ -99,10 +101,19 @@ def pages_in(wal: Path) -> Iterator[tuple[int, bytes]]:
 
     Raises `OSError`.
     """
+    return ((index, page) for index, page in frames_in(wal) if index >= 0)
+
+
+def frames_in(wal: Path, first: int = 0) -> Iterator[tuple[int, bytes]]:
+    """Like `pages_in`, but start at frame `first`, and yield index -1 for a blank frame."""
     with wal.open("rb", _READ_BYTES) as file:  # SQLite holds no locks on this file
         page_bytes = min(int.from_bytes(file.read(_HEADER_BYTES)[8:12]), _MAX_PAGE_BYTES)
-        while frame := file.read(_FRAME_HEADER_BYTES + page_bytes):
-            number = int.from_bytes(frame[:4])
-            page = frame[_FRAME_HEADER_BYTES:]
-            if number and len(page) == page_bytes > 0:
-                yield number - 1, page
+        frame_bytes = FRAME_HEADER_BYTES + page_bytes
+        file.seek(first * frame_bytes, os.SEEK_CUR)
+        while page_bytes and len(frame := file.read(frame_bytes)) == frame_bytes:
+            yield split_frame(frame)
+
+
+def split_frame(frame: bytes) -> tuple[int, bytes]:
+    """Return the database index and content of a frame's page."""
+    return int.from_bytes(frame[:4]) - 1, frame[FRAME_HEADER_BYTES:]

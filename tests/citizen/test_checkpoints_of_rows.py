@@ -15,6 +15,7 @@ from paxos_ray.storage.pairing import WRONG_TOTALS
 from paxos_ray.storage.state_file import SqliteTransaction
 from paxos_ray.wire.messages import DONE
 from tests.citizen.only_voter import KEYS_PER_CALL
+from tests.storage.formats import drop_expected_pages
 from tests.support.soon import SOON_S, until
 
 pytestmark = pytest.mark.slow
@@ -139,6 +140,7 @@ def test_the_scan_stops_a_citizen_that_is_missing_a_row(voter, monkeypatch):
     directory = voter.copy_files()
     with closing(connect(directory / voter.state.state_file.path.name)) as db, db:
         db.execute("DELETE FROM row WHERE number = (SELECT max(number) FROM row)")
+    drop_expected_pages(directory / voter.state.state_file.path.name)
     ended = threading.Event()
     monkeypatch.setattr("paxos_ray.serving.applied_log.end_process", ended.set)
     monkeypatch.setattr(state_file, "_FIRST_DAMAGE_SCAN_S", 0)

@@ -14,6 +14,7 @@ from paxos_ray.storage.pairing import state_path
 from paxos_ray.transport.ray_calls import actors_of
 from tests.island.ledgers import TINY, launch_filled
 from tests.island.stored_files import files, is_free
+from tests.storage.formats import drop_expected_pages
 from tests.support.soon import until
 
 pytestmark = [
@@ -27,10 +28,12 @@ LOSS = r"the table ledgers/\S+ lacks 1 of \d+ rows"
 
 
 def launch_without_scans(name, folder, **options):
-    """On a slow machine, a scan could find the loss first, and stop the donor."""
+    """On a slow machine, a scan could find the loss first, and stop the donor. So could a read,
+    unless the page is one that an earlier release wrote."""
 
     def stop_scans(actor):
         actor.citizen.state.state_file._look_for_damage = lambda: 3_600
+        actor.citizen.state.state_file.file.expected.matches = lambda *_: True
 
     island, ledgers = launch_filled(name, folder, **options)
     ids = tuple(island.government().citizens)
@@ -44,6 +47,7 @@ def lose_a_row(citizen_file, ledgers):
         entry = ledgers.expected["0"][0]
         db.execute("DELETE FROM row WHERE instr(value, ?)", (entry,))
         assert db.changes() == 1
+    drop_expected_pages(state_path(Path(citizen_file)))
 
 
 def shut_down(island, folder, name):

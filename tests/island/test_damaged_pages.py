@@ -14,6 +14,7 @@ from paxos_ray.storage.pairing import state_path
 from paxos_ray.transport.ray_calls import actors_of
 from tests.island.ledgers import await_state_files
 from tests.storage.formats import flip
+from tests.storage.lost_writes import writes_between
 from tests.support.soon import SOON_S, await_status, until
 
 pytestmark = [
@@ -46,13 +47,27 @@ def index_pages(path):
         return [at for (at,) in rows_of(db, "SELECT pgoffset FROM dbstat WHERE name = 'row_key'")]
 
 
+def in_citizen(name, id, function):
+    (citizen,) = [actor for each, actor in actors_of(name).items() if each.endswith(id)]
+    ray.get(citizen.__ray_call__.remote(function))
+
+
 def drop_cached_pages(name, id):
     def drop(actor):
-        for db in actor.citizen.state.state_file.file._idle:
+        file = actor.citizen.state.state_file.file
+        for db in (*file._idle, *file._idle_checking):
             db.release_memory()
 
-    (citizen,) = [actor for each, actor in actors_of(name).items() if each.endswith(id)]
-    ray.get(citizen.__ray_call__.remote(drop))
+    in_citizen(name, id, drop)
+
+
+def accept_any_page(name, id):
+    """As for pages that an earlier release wrote."""
+
+    def accept(actor):
+        actor.citizen.state.state_file.file.expected.matches = lambda *_: True
+
+    in_citizen(name, id, accept)
 
 
 @pytest.mark.may_log("this citizen cannot start", "this citizen is stopping permanently")
@@ -77,6 +92,30 @@ def test_a_flipped_key_stops_the_leader_before_it_responds(name, tmp_path):
     assert "deterministic" not in str(status.alarms)
 
 
+@pytest.mark.may_log("this citizen cannot start", "this citizen is stopping")
+def test_a_lost_write_stops_the_leader_before_it_responds(name, tmp_path):
+    island, accounts = launch_bank(name, tmp_path)
+    for key in map(str, range(60)):
+        accounts[key].deposit(1_000)
+    await_state_files(island)
+    deadline = Deadline(SOON_S)
+    save_all(island._client.link, island._control.progress(deadline), deadline, show=False)
+    earlier = {path: path.read_bytes() for path in tmp_path.rglob("*-state")}
+    accounts["annabel"].deposit(150)
+    island.shutdown()
+    island, accounts = launch_bank(name, tmp_path)
+    leader = island.status().leader
+    path = state_path(Path(leader.storage_file))
+    content, index = path.read_bytes(), index_pages(path)
+    for write in writes_between(path.name, earlier[path], content, PAGE_BYTES):
+        if write.offset in index and b"annabel" in content[write.offset :][:PAGE_BYTES]:
+            write.lose(path.parent)
+    drop_cached_pages(name, leader.id)
+
+    assert accounts["annabel"].deposit(1) == 151
+    await_status(island, lambda status: "the disk has lost a write" in str(status.alarms))
+
+
 @pytest.mark.may_log(
     "this citizen cannot start", "this citizen is stopping", "replicas of .* disagree"
 )
@@ -95,6 +134,7 @@ def test_outdated_pages_destroy_nothing_at_the_others(name, tmp_path, is_hidden)
     island.shutdown()
     island, accounts = launch_bank(name, tmp_path)
     leader = island.status().leader
+    accept_any_page(name, leader.id)
     with closing(connect(state_path(Path(leader.storage_file)), SOON_S)) as db:
         if is_hidden:
             db.executemany("DELETE FROM row WHERE key = ?3", old)

@@ -28,6 +28,7 @@ from paxos_ray.storage.listing import fault
 from paxos_ray.storage.pairing import note_damage, state_path
 from tests.island.ledgers import TINY, Ledgers, await_state_files, launch_filled
 from tests.island.stored_files import await_archive, files, is_free
+from tests.storage.formats import drop_expected_pages
 from tests.support.backup_files import description_of
 from tests.support.crash import crash
 from tests.support.soon import SOON_S, await_status, is_whole, until
@@ -228,6 +229,7 @@ def test_a_citizen_that_reads_a_damaged_row_is_replaced(name, tmp_path):
     damaged, *_ = closed_files(tmp_path, name)
     with closing(connect(state_path(damaged))) as db, db:
         db.execute("UPDATE row SET sum = sum + 1 WHERE length(value) < 2000 AND number % 2")
+    drop_expected_pages(state_path(damaged))
     assert "a row of the state is damaged" in fault(str(damaged))
     island = launch(name, storage=tmp_path, limits=TINY)
     ledgers.add(island)

@@ -3,8 +3,7 @@ start, or each of its reads and copies must be right or fail.
 
 python -m tests.storage.drawn_damage FIRST END [--lost-writes]
 
-With `--lost-writes`, one page of the state file is that of the checkpoint before. Its checksum is
-valid, so a read may miss a row. It must never return an old one, and no copy may be wrong.
+With `--lost-writes`, one page of the state file is that of the checkpoint before.
 """
 
 import gc
@@ -32,7 +31,7 @@ from tests.citizen.only_voter import OnlyVoter, do_without_ray
 from tests.storage.formats import databases_in, flip
 
 SECTOR_BYTES = 512
-SUFFIXES = ".citizen", ".citizen-wal", ".citizen-state", ".citizen-state-wal"
+SUFFIXES = ".citizen", ".citizen-wal", ".citizen-state", ".citizen-state-wal", ".citizen-state-sums"
 
 
 class Verdict(IntEnum):
@@ -42,7 +41,6 @@ class Verdict(IntEnum):
     WRONG = 1
     NO_START = 2
     NOTICED = 3  # by a read or a copy
-    HIDDEN_ROW = 4
 
 
 def rows_in(file):
@@ -129,9 +127,7 @@ class Crashed:
             except StorageError:
                 verdict = max(verdict, Verdict.NOTICED)
                 continue
-            assert found in ({key: value}, {})
-            if not found:
-                verdict = Verdict.HIDDEN_ROW
+            assert found == {key: value}
         for copy in (copy_rows, copy_pages):
             try:
                 assert copy(file) == self.rows
@@ -171,7 +167,7 @@ def main(first, end, *options):
             suffix = damage(folder, Random(seed))
             verdict = crashed.judge_in_a_fork(folder)
             counts[suffix, verdict.name] += 1
-            if verdict == Verdict.WRONG or (verdict == Verdict.HIDDEN_ROW and not loses_writes):
+            if verdict == Verdict.WRONG:
                 wrong.append(seed)
             shutil.rmtree(folder)
     for (suffix, name), count in sorted(counts.items()):

@@ -1,10 +1,12 @@
 """Files with and without checksums of their pages."""
 
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 from paxos_ray.storage import file, state_file
+from paxos_ray.storage.expected_pages import SUMS
 
 
 @contextmanager
@@ -22,6 +24,11 @@ def databases_in(folder):
     """The own file and the state file of the only citizen in a folder."""
     (path,) = folder.glob("*.citizen")
     return path, path.with_suffix(".citizen-state")
+
+
+def drop_expected_pages(state_file):
+    """Leave a closed state file as release 0.18 does, so that reads accept edited rows."""
+    Path(f"{state_file}{SUMS}").unlink(missing_ok=True)
 
 
 def has_page_sums(path):

@@ -11,7 +11,7 @@ import pytest
 
 from paxos_ray.core.log import ENTRY_HEFT, NOTHING, Entry
 from paxos_ray.core.messages import Register
-from paxos_ray.core.position import NO_BALLOT, Ballot, Position
+from paxos_ray.core.position import Ballot, Position
 from paxos_ray.machines.stored.key_bytes import key_to_bytes
 from paxos_ray.machines.stored.tables import StoredTables
 from paxos_ray.storage import database, kept_log, page_sums, wal
@@ -39,6 +39,7 @@ from paxos_ray.storage.wal import WalGuard, rewrite_wal
 from paxos_ray.wire.errors import StorageError
 from paxos_ray.wire.settings import Settings, TargetSize
 from tests.storage.archives import entries
+from tests.storage.formats import drop_expected_pages
 from tests.support.files import GOVERNED, open_files, store
 
 TOP = Position(3, 9)
@@ -113,11 +114,11 @@ def test_accepted_entries_are_extended_replaced_and_committed(file):
     low, high = Ballot(3, "a"), Ballot(4, "b")
     model = FileContents()
     assert model.kept("r", "cookie", 1) is None and not model.stateful
-    model.write(DiskChange(1, None, log, TOP, None, NO_BALLOT))
+    model.write(DiskChange(1, None, log, TOP, None, low))
     for committed, register, promised in (
-        ((), Register(low, (a,)), NO_BALLOT),
-        ((), Register(low, (a, b)), NO_BALLOT),
-        ((a,), Register(low, (b,)), NO_BALLOT),
+        ((), Register(low, (a,)), low),
+        ((), Register(low, (a, b)), low),
+        ((a,), Register(low, (b,)), low),
         ((), Register(low, (b, c)), high),
         ((), Register(high, (other,)), high),
         ((other, c), Register(high, (change,)), high),
@@ -193,7 +194,7 @@ def test_a_file_that_is_missing_an_applied_entry_is_rejected_if_that_was_synced(
 def test_a_check_finds_a_gap_in_the_log(file, is_accepted):
     late = tuple(entries(11, 11, government=3))
     register = Register(Ballot(3, "a"), late) if is_accepted else None
-    file.write([DiskChange(1, None, () if is_accepted else late, TOP, register, NO_BALLOT)])
+    file.write([DiskChange(1, None, () if is_accepted else late, TOP, register, Ballot(3, "a"))])
     file.close()
     assert fault(str(file.path)) == "entries are missing between 3/9 and 3/11"
 
@@ -330,6 +331,7 @@ def test_a_check_names_the_state_file_if_that_is_damaged(file, damage):
     write_rows(file, b"label")
     with closing(database.connect(state_path(file.path))) as db:
         db.execute(damage)
+    drop_expected_pages(state_path(file.path))
     with pytest.raises(StorageError, match=r"-state cannot be used: (the numbers|a row) of"):
         check_rows(file)
 

@@ -22,7 +22,7 @@ from paxos_ray.storage.database import connect
 from paxos_ray.storage.state_copy import is_up_to_date, position_of, read_part, write_part
 from paxos_ray.storage.state_file import SqliteStateFile
 from tests.core.harness import plant
-from tests.storage.formats import without_page_sums
+from tests.storage.formats import drop_expected_pages, without_page_sums
 
 NAMES = "a", "a\0", "\ud800"
 SEEDS = range(12)
@@ -307,6 +307,7 @@ def damage(path, statement):
     with closing(connect(path)) as db, db:
         db.execute(statement)
         assert db.changes()
+    drop_expected_pages(path)
 
 
 @pytest.mark.parametrize("change", ["value = zeroblob(30)", "value = NULL", "sum = sum + 1"])
@@ -428,11 +429,12 @@ def test_a_copy_that_was_renamed_onto_a_file_is_never_read(path):
         earlier = shutil.copy(path, path.with_name("earlier"))
         put(file, b"fresh")
         file.truncate_wal()
+        file.get([b"key"])
         earlier.replace(path)
         assert file.get([b"key"]) == {b"key": b"fresh"}
         # While another thread has the open connection, a read needs a new one.
-        with file.connection(), pytest.raises(StorageError, match="it was replaced"):
-            file.get([b"key"])
+        with pytest.raises(StorageError, match="it was replaced"):
+            file._read(lambda _: file.get([b"key"]))
 
 
 def test_a_file_that_was_overwritten_by_a_later_one_takes_no_more_rows(path):

@@ -257,7 +257,7 @@ def test_a_journal_has_one_transaction_and_is_put_back_if_it_is_deleted(file, ta
     file.truncate_wal()
     assert journal.read_bytes() == b""
     file.close()
-    assert os.listdir(file.path.parent) == ["state"] and file.wal_bytes == 0
+    assert sorted(os.listdir(file.path.parent)) == ["state", "state-sums"] and file.wal_bytes == 0
 
 
 def test_each_use_notices_an_earlier_copy_in_place_of_the_file(file, tables):

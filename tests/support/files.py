@@ -8,7 +8,6 @@ from pathlib import Path
 
 from paxos_ray.core import Citizen, Entry, Government, Position
 from paxos_ray.core.log import NOTHING
-from paxos_ray.core.position import NO_BALLOT
 from paxos_ray.recording.files import safe_name
 from paxos_ray.storage.file import CitizenFile, FileOwner, file_name
 from paxos_ray.storage.journal import DiskChange
@@ -39,7 +38,7 @@ def store(
         log.append(Entry(Position(3, number), log[-1].position, number, b"body"))
     path = storage / safe_name(island) / file_name(id, _cookie_of(id))
     file = CitizenFile(path, FileOwner(id, republic, _cookie_of(id), island, b"", b""))
-    file.write([DiskChange(1, None, log, log[-1].position, None, NO_BALLOT)])
+    file.write([DiskChange(1, None, log, log[-1].position, None, government.ballot)])
     file.close()
     return path
 
