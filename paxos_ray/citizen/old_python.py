@@ -1,7 +1,8 @@
 """Tells an operator how to get past replicated calls that only another Python can replay.
 
 Only a shutdown checkpoints every object, so both remedies include one. The commands omit the
-island's archive, because a start with the wrong retention or keys could damage it.
+island's archive, because a start with the wrong retention or keys could damage it. Release 0.18
+needs no option for that, and has none.
 """
 
 import shlex
@@ -22,10 +23,14 @@ def restart_error(
 ) -> StorageError:
     """Build the error for a citizen's `file`. `citizens` is None for an embedded island."""
     storage = str(file.parent.parent)
+    is_this_release = has_stored_text(error.python)
     if citizens is None:
-        place, commands = "", _embed_and_stop(name, f"storage={storage!r}, create=False")
+        archive = ", archive=False" if is_this_release else ""
+        place, commands = "", _embed_and_stop(name, f"storage={storage!r}, create=False{archive}")
     else:
         launch = ["launch", name, "--storage", storage, "--no-create", "--citizens", str(citizens)]
+        if is_this_release:
+            launch.append("--no-archive")
         place = ", on a Ray cluster with the same nodes"
         commands = f"{_command(*launch)} && {_command('shutdown', name, '--yes')}"
     return StorageError(

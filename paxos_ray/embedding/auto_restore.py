@@ -55,13 +55,15 @@ class AutoRestore:
             with _advising_manual_restore(self.restore.source):
                 citizen = self.restore.start_citizen(report, settings, credentials, end)
         else:
-            citizen = opening.start_citizen(settings, credentials, end, self.may_create)
+            citizen = opening.start_citizen(
+                settings, credentials, end, self.restore.omitted, self.may_create
+            )
         assert citizen.archiver is not None
         try:
             # No write can be restored until the new span's state is archived.
             report("archiving the state")
             citizen.complete_archive()
-            _warn_of_unusable_keys(settings, self.restore.keys)
+            _warn_of_unusable_keys(citizen.state.settings, self.restore.keys)
         except BaseException:
             citizen.close()
             raise

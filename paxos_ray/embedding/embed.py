@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from paxos_ray.citizen.citizen import Citizen
 from paxos_ray.client.live_iterator import LONG_S, seconds_of
@@ -27,7 +27,7 @@ from paxos_ray.handles.island_objects import check_quota_bytes
 from paxos_ray.island.archives.access import archive_of, parse_restore_options, parse_retention
 from paxos_ray.island.island import Island, embedded_islands
 from paxos_ray.island.names import check_name, directory_of
-from paxos_ray.island.stored_launch import parse_create
+from paxos_ray.island.stored_launch import Omitted, parse_create
 from paxos_ray.machines.values.checks import Duration, flag, milliseconds, seconds
 from paxos_ray.retry import Deadline
 from paxos_ray.storage.backups.encryption import (
@@ -40,7 +40,7 @@ from paxos_ray.storage.locations import source_of
 from paxos_ray.storage.paths import PathName, is_same
 from paxos_ray.system_files import raise_file_limit
 from paxos_ray.wire.errors import InvalidArgument, NameTaken, StorageError, TimersPending
-from paxos_ray.wire.settings import KEEP_S, SESSION_LEAST_MS, SESSION_MS, Limits, Settings
+from paxos_ray.wire.settings import SESSION_LEAST_MS, SESSION_MS, Limits, Settings
 from paxos_ray.wire.signing import Credentials, credentials_of
 
 if TYPE_CHECKING:
@@ -63,9 +63,9 @@ def embed(
     session_ms: Duration = SESSION_MS,
     secret: str | bytes | None = None,
     storage_sync: bool = True,
-    archive: PathName | None = None,
+    archive: PathName | Literal[False] | None = None,
     auto_restore: bool = False,
-    keep: timedelta | float = KEEP_S,
+    keep: timedelta | float | None = None,
     from_backup: PathName | None = None,
     at: datetime | Position | str | None = None,
     hold: bool | None = None,
@@ -73,7 +73,7 @@ def embed(
     grace_s: Duration = 0.0,
     timeout_s: Duration = _OWNER_TIMEOUT_S,
     progress: bool | None = None,
-    encrypt_to: str | Sequence[str] | None = None,
+    encrypt_to: str | Sequence[str] | Literal[False] | None = None,
     decrypt_with: KeySources | None = None,
 ) -> Island:
     """Run a single-citizen island in this process, without a Ray cluster.
@@ -99,12 +99,14 @@ def embed(
         secret: A secret of at least 16 bytes that clients need in order to call the island.
             Defaults to the `PAXOS_RAY_SECRET` environment variable, if set.
         storage_sync: Whether to fsync writes before acknowledging them, as in `launch`. Defaults to
-            True.
+            True. Must be False if the folder is in memory and not under the temporary directory.
         archive: A directory or object store URL where the log and state are continuously archived,
-            as in `launch`. By default, nothing is archived.
+            as in `launch`. By default, nothing is archived. An island that has had an archive needs
+            one on every start, or False to start without it.
         auto_restore: Whether to restore the island from `archive` if the folder has none. Defaults
             to False. See "Automatic restore" below.
-        keep: The archive's retention period, as a `timedelta` or in seconds. Defaults to 7 days.
+        keep: The archive's retention period, as a `timedelta` or in seconds. Defaults to the last
+            start's value, or else 7 days.
         from_backup: The path or URL of a backup or archive, possibly a cluster's, that provides the
             initial state. See `restore` and "Restoring a backup" below.
         at: The point in the `from_backup` archive to restore. Defaults to the latest.
@@ -122,7 +124,8 @@ def embed(
         progress: Whether to show progress on stderr if startup takes more than a second. By
             default, shows it on a terminal.
         encrypt_to: An age public key, or a list of them, used to encrypt the archive and backups.
-            Pass it on every start. Requires the `encryption` extra.
+            Defaults to the keys of the last start, or of the files being restored. False turns
+            encryption off. Requires the `encryption` extra.
         decrypt_with: The age private key for a restore, the path of a key file, or a list of them.
             A key file is read only if this call restores encrypted data or `auto_restore` is set.
             With `auto_restore`, a warning is logged if the key could not restore the archive.
@@ -136,16 +139,17 @@ def embed(
             options.
         MissingFiles: `create` is False and there is no island to open.
         StorageError: Another process or a Ray cluster owns the island, the island may have other
-            citizens, or its files, the backup or the archive cannot be used.
+            citizens, its `archive` is omitted, or its files, the backup or the archive cannot be
+            used.
         NotAdmitted: The secret is missing or wrong.
         InvalidArgument: An argument is invalid, or gevent has monkey-patched the process.
 
     Warns:
-        NotStored: The island had an archive and now has none, or the folder is in memory or in a
-            container's own filesystem and is not under the temporary directory.
+        NotStored: The folder is in a container's own filesystem and is not under the temporary
+            directory.
         SharedDisk: The folder is on a file server or a Docker Desktop bind mount.
         TimersPending: `hold` is True, but the island was already released.
-        ValuesMissing: Large values are missing from the backup, as in `restore`.
+        ValuesMissing: `accept_loss` is True, and large values are missing from the backup.
 
     Example:
         ```python
@@ -156,8 +160,8 @@ def embed(
 
     #### Restarting
 
-    The quota carries over to the next start. `limits`, `session_ms`, `secret`, `storage_sync`,
-    `archive` and `keep` do not, so pass them every time.
+    The quota, `encrypt_to` and `keep` carry over to the next start. `limits`, `session_ms`,
+    `secret`, `storage_sync` and `archive` do not, so pass them every time.
 
     #### Graceful shutdown
 
@@ -202,13 +206,14 @@ def embed(
         storage=directory,
         storage_sync=storage_sync,
         archive=archive_of(archive),
-        keep_s=parse_retention(keep, has_archive=archive is not None),
+        keep_s=parse_retention(keep, has_archive=bool(archive)),
         island=name,
-        encrypt_to=parse_recipients(encrypt_to),
-        naming_key="" if encrypt_to is None else new_naming_key(),
+        encrypt_to=() if encrypt_to is False else parse_recipients(encrypt_to),
+        naming_key=new_naming_key() if encrypt_to else "",
     )
     moment, accept_loss, hold = parse_restore_options(from_backup, at, accept_loss, hold)
     create = parse_create(create, settings, from_backup)
+    omitted = Omitted(archive is None, encrypt_to is None, keep is None)
     keys = PrivateKeys(decrypt_with)
     restore: Restore | None = None
     automatic = None
@@ -228,25 +233,33 @@ def embed(
             accept_loss=False,
             secret=secret,
             keys=keys,
-            requires_all_values=True,
+            omitted=omitted,
         )
         automatic = AutoRestore(latest, create)
     if from_backup is not None:
         from paxos_ray.embedding.restoring import Restore
 
         restore = Restore(
-            source_of(from_backup), moment, hold is not False, accept_loss, secret, keys
+            source_of(from_backup), moment, hold is not False, accept_loss, secret, keys, omitted
         )
     with _lock:
         if (island := _still_running(name, timeout_s)) is not None:
+            settings = omitted.filled_from(island._running.server.settings, settings)
             _check_same_options(island._running, settings, grace_s, automatic is not None)
             island._admit(secret)
         else:
-            folder.warn_of_filesystem(directory, settings.storage_sync)
+            folder.check_filesystem(directory, settings.storage_sync)
             raise_file_limit()  # a thousand steps may each have a connection
             deadline = DefaultDeadline(timeout_s) if is_default_timeout else Deadline(timeout_s)
             running = _start(
-                settings, credentials, automatic or restore, deadline, progress, grace_s, create
+                settings,
+                credentials,
+                automatic or restore,
+                deadline,
+                progress,
+                grace_s,
+                create,
+                omitted,
             )
             stop_with_program(running)
             island = _islands[name] = EmbeddedIsland(running, storage)
@@ -310,6 +323,7 @@ def _start(
     progress: bool | None,
     grace_s: float,
     create: bool,
+    omitted: Omitted,
 ) -> RunningIsland:
     """Start the island, leaving no new lock files behind if its folder is rejected."""
     directory = Path(str(settings.storage))
@@ -321,7 +335,7 @@ def _start(
     new_locks = folder.missing_locks(directory)
     with shown_if_slow(f"start of island {settings.island!r}", progress) as report:
         start = (
-            partial(opening.start_citizen, create=create)
+            partial(opening.start_citizen, omitted=omitted, create=create)
             if restore is None
             else partial(restore.start_citizen, report)
         )

@@ -18,7 +18,7 @@ from pathlib import Path
 from paxos_ray.island.stored_launch import latest_options
 from paxos_ray.storage.directory import FOUNDING, LOCK, STORED
 from paxos_ray.storage.file import delete_files
-from paxos_ray.storage.filesystems import CONTAINER, MEMORY, filesystem_of, is_shared
+from paxos_ray.storage.filesystems import CONTAINER, IN_CONTAINER, MEMORY, filesystem_of, is_shared
 from paxos_ray.storage.inventory import (
     RestartPlan,
     StoredCitizen,
@@ -159,10 +159,11 @@ def delete_unused_owner_file(directory: Path) -> None:
             (directory / OWNER).unlink()
 
 
-def warn_of_filesystem(directory: str, sync: bool) -> None:
+def check_filesystem(directory: str, sync: bool) -> None:
     """Warn the caller of `embed` if the files may be lost or locking may not work.
 
-    Files in the temporary directory are not expected to last.
+    Raises `StorageError` if synced files would be in memory. Files in the temporary directory are
+    not expected to last.
     """
     kind, source = filesystem_of(directory)
     if is_shared(kind):
@@ -182,10 +183,16 @@ def warn_of_filesystem(directory: str, sync: bool) -> None:
             stacklevel=3,
         )
     elif kind in CONTAINER or (sync and kind in MEMORY):
-        if not Path(directory).resolve().is_relative_to(Path(tempfile.gettempdir()).resolve()):
-            end = "with their container" if kind in CONTAINER else "when the machine restarts"
-            text = f"the files will be deleted {end}: {directory} ({kind}). Use a disk or a volume"
-            warnings.warn(text, NotStored, stacklevel=3)
+        if Path(directory).resolve().is_relative_to(Path(tempfile.gettempdir()).resolve()):
+            return
+        if kind in MEMORY:
+            raise StorageError(
+                directory,
+                f"this is in memory ({kind}): use a folder on a disk, or storage_sync=False if the "
+                "island only needs to outlive its process",
+            )
+        text = f"{IN_CONTAINER}: {directory} ({kind}). Use a disk or a volume"
+        warnings.warn(text, NotStored, stacklevel=3)
 
 
 @contextmanager

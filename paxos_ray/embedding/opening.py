@@ -12,13 +12,13 @@ from paxos_ray.citizen.surroundings import Surroundings
 from paxos_ray.embedding import folder
 from paxos_ray.island.archives.access import check_archive, check_may_take_over, check_not_behind
 from paxos_ray.island.stored_launch import (
-    EMBEDDED_NODE,
+    Omitted,
     check_secret,
     for_next_launch,
     history_of,
     latest_options,
     log_creation,
-    warn_of_dropped_archive,
+    with_remembered,
 )
 from paxos_ray.machines.classes.deployed_class import PYTHON
 from paxos_ray.storage.directory import mark_restore
@@ -29,7 +29,7 @@ from paxos_ray.wire.reports import Identity, InitialState
 from paxos_ray.wire.settings import Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
 
-NODE = EMBEDDED_NODE
+NODE = "embedded"
 """The ID and address of an embedded island's node."""
 
 type End = Callable[[str], None]
@@ -42,7 +42,7 @@ _FOUNDER = "founder"
 
 
 def start_citizen(
-    settings: Settings, credentials: Credentials, end: End, create: bool = True
+    settings: Settings, credentials: Credentials, end: End, omitted: Omitted, create: bool
 ) -> Citizen:
     """Start the citizen in a directory that this process owns.
 
@@ -54,7 +54,7 @@ def start_citizen(
         plan = folder.plan_alone(settings.island, directory, folder.own_files(directory))
         if plan is not None:
             began_s = time.thread_time()
-            citizen = resume(plan, settings, credentials, end)
+            citizen = resume(plan, settings, credentials, end, omitted)
             if time.thread_time() - began_s > LONG_START_S:
                 _save_replayed_rows(citizen)
             return citizen
@@ -114,6 +114,7 @@ def resume(
     settings: Settings,
     credentials: Credentials,
     end: End,
+    omitted: Omitted,
     source: str | None = None,
 ) -> Citizen:
     """Start the citizen from its file, with new settings.
@@ -121,12 +122,12 @@ def resume(
     If it was restored from `source`, it may not have taken over that archive yet.
     """
     check_secret(plan, credentials)
+    settings = with_remembered(settings, omitted, plan)
     check_archive(settings, plan.republic, source, on_nodes=False)
     if settings.archive is not None:
         check_not_behind(settings.archive, plan)
         if source is not None:
             check_may_take_over(settings.archive, plan)
-    warn_of_dropped_archive(settings, plan)
     settings = for_next_launch(settings, plan)
     return stored(new_citizen(_returning(plan), settings, credentials, end))
 

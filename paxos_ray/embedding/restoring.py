@@ -22,7 +22,7 @@ from paxos_ray.embedding.opening import End, new_citizen, resume, stored
 from paxos_ray.island.archives.access import check_archive, warn_of_held_takeover
 from paxos_ray.island.backups.large_values import stored_values
 from paxos_ray.island.backups.saved_state import restored_event, saved_state
-from paxos_ray.island.stored_launch import for_next_launch
+from paxos_ray.island.stored_launch import Omitted, for_next_launch
 from paxos_ray.storage.backups.backup_file import BackupFile
 from paxos_ray.storage.backups.encryption import PrivateKeys
 from paxos_ray.storage.directory import (
@@ -72,7 +72,7 @@ class Restore:
     accept_loss: bool
     secret: str | bytes | None = field(repr=False)
     keys: PrivateKeys
-    requires_all_values: bool = False
+    omitted: Omitted
 
     def start_citizen(
         self, report: Callable[[str], None], settings: Settings, credentials: Credentials, end: End
@@ -88,8 +88,12 @@ class Restore:
                 plan = folder.plan_alone(settings.island, directory, files)
                 if plan is not None:
                     self.check_origin(directory, plan.republic)
-                    return resume(plan, settings, credentials, end, self.source)
-            check_archive(settings, source=self.source, on_nodes=False)
+                    return resume(plan, settings, credentials, end, self.omitted, self.source)
+            # An earlier moment may have keys that the archive has since retired.
+            inherits_keys = self.omitted.encrypt_to and self.moment is None
+            check_archive(
+                settings, source=self.source, on_nodes=False, are_keys_known=not inherits_keys
+            )
             if self.hold:
                 warn_of_held_takeover(settings)
             with _marked_unfinished(directory, files):
@@ -148,7 +152,9 @@ class Restore:
             uuid.uuid4().hex[:8], republic, republic, founder=True, accepts_loss=self.accept_loss
         )
         with saved_state(self.source, self.moment, self.secret, report, keys=self.keys) as saved:
-            saved.warn_of_dropped_encryption(settings)
+            if self.omitted.encrypt_to:
+                settings = saved.with_same_keys(settings)
+                check_archive(settings, source=self.source, on_nodes=False)
             record = json.dumps({"format": FORMAT, **self._origin(republic)._asdict()})
             write_bytes(f"{settings.storage}/{RESTORED}", record.encode())
             initial = saved.initial._replace(snapshot=[LocalContent(saved.content)], hold=self.hold)
@@ -156,11 +162,7 @@ class Restore:
         try:
             values = citizen.large_values
             for value in stored_values(
-                settings.island,
-                saved.folder,
-                values.referenced(),
-                self.keys,
-                self.requires_all_values,
+                settings.island, saved.folder, values.referenced(), self.keys, self.accept_loss
             ):
                 report(f"large value of {value.content.size / 1e6:,.0f} MB")
                 for number, piece in enumerate(value.pieces()):

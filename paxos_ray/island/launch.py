@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from datetime import datetime, timedelta
 from pathlib import Path
-from typing import TypedDict, Unpack
+from typing import Literal, TypedDict, Unpack
 
 from paxos_ray.client.live_iterator import seconds_of
 from paxos_ray.core.position import Position
@@ -13,7 +13,7 @@ from paxos_ray.island.archives.access import archive_of, parse_restore_options, 
 from paxos_ray.island.island import Island
 from paxos_ray.island.launcher import Launcher
 from paxos_ray.island.names import check_name, directory_of
-from paxos_ray.island.stored_launch import for_next_launch, parse_create
+from paxos_ray.island.stored_launch import Omitted, for_next_launch, parse_create
 from paxos_ray.machines.pickling.applications import refuse_in_import
 from paxos_ray.machines.values.checks import Duration, flag, integer, milliseconds, seconds
 from paxos_ray.released_names import keep_names
@@ -30,7 +30,6 @@ from paxos_ray.storage.paths import PathName
 from paxos_ray.wire.labels import checked_selector
 from paxos_ray.wire.settings import (
     AUDIT_S,
-    KEEP_S,
     SESSION_LEAST_MS,
     SESSION_MS,
     Autoscale,
@@ -57,11 +56,11 @@ def launch(
     lines: bool = True,
     ports: tuple[int, int] | None = None,
     storage: PathName | None = None,
-    create: bool = True,
+    create: bool | None = None,
     storage_sync: bool = True,
     storage_shared: bool = False,
-    archive: PathName | None = None,
-    keep: timedelta | float = KEEP_S,
+    archive: PathName | Literal[False] | None = None,
+    keep: timedelta | float | None = None,
     from_backup: PathName | None = None,
     at: datetime | Position | str | None = None,
     timeout_s: Duration = 120.0,
@@ -71,7 +70,7 @@ def launch(
     hold: bool | None = None,
     quota_bytes: int | None = None,
     label_selector: Mapping[str, str] | None = None,
-    encrypt_to: str | Sequence[str] | None = None,
+    encrypt_to: str | Sequence[str] | Literal[False] | None = None,
     decrypt_with: KeySources | None = None,
 ) -> Island:
     """Start an island on the connected Ray cluster.
@@ -112,7 +111,8 @@ def launch(
         create: Whether to create an empty island if no node has its files. If False, waits up to
             `timeout_s` for nodes that have them and then raises `MissingFiles`. Use False in
             production, where those nodes may join late. False requires `storage` and cannot be
-            combined with `from_backup`. Defaults to True.
+            combined with `from_backup`. By default, creates one unless this cluster has had an
+            island in that directory that `erase` did not delete.
         storage_sync: Whether to fsync writes before acknowledging them. If False, a write survives
             the exit of all processes but may not survive a power failure. Must be False if
             `storage` is in memory (tmpfs). Defaults to True.
@@ -120,9 +120,11 @@ def launch(
             as an NFS or FUSE mount. Defaults to False.
         archive: A directory shared by all nodes, or a URL in an object store such as S3. The log
             and state are written there continuously, so that `restore` can recover any point in
-            time, even on another cluster. By default, nothing is archived.
+            time, even on another cluster. By default, nothing is archived. A stored island that
+            has had an archive needs one on every start, or False to start without it.
         keep: The archive's retention period, such as `timedelta(days=30)`. A bare number means
-            seconds. Older history is deleted every ten minutes. Defaults to 7 days.
+            seconds. Older history is deleted every ten minutes. Defaults to a stored island's
+            last value, or else 7 days.
         from_backup: The path or URL of a backup or archive that provides the new island's initial
             state. See `restore`.
         at: The point in the `from_backup` archive to restore. Defaults to the latest.
@@ -130,13 +132,14 @@ def launch(
             files. Time to read stored or restored state is added based on its size, and the timeout
             resets whenever a new citizen's state copy makes progress. Defaults to 120.
         progress: Whether to show progress on stderr. By default, shows it on a terminal.
-        get_if_exists: Whether to return an existing island as `attach` does, ignoring all other
-            arguments except `secret`. This lets a program restart, or run twice concurrently. If
-            the island is being launched or recovered, waits for that to finish. Defaults to False.
+        get_if_exists: Whether to return an existing island as `attach` does. It must have any
+            `storage`, `archive` and `encrypt_to` that you pass, and the other arguments except
+            `secret` are ignored. This lets a program restart, or run twice concurrently. If the
+            island is being launched or recovered, waits for that to finish. Defaults to False.
         accept_loss: Whether to restore an archive even if calls that originally succeeded fail on
-            replay, for example because a module changed. Also allows a backup that is missing rows
-            because it was copied from a damaged file. Defaults to False, which raises
-            `StorageError` in both cases.
+            replay, for example because a module changed. Also allows missing large values, and a
+            backup that is missing rows because it was copied from a damaged file. Defaults to
+            False, which raises `StorageError` in these cases.
         hold: Whether to keep a restored island from running hosts, timers and messages. See
             `restore`.
         quota_bytes: The state size at which further growth is rejected. See `Island.set_quota`. By
@@ -145,7 +148,8 @@ def launch(
             `{"pool": "island"}` or `{"ray.io/market-type": "!spot"}`. Defaults to all nodes.
         encrypt_to: An age public key or a list of them. The archive and backups are encrypted so
             that any one of the private keys can restore them. Requires the `encryption` extra on
-            every node.
+            every node. Defaults to the keys of a stored island's last start, or of `from_backup`.
+            False turns encryption off.
         decrypt_with: The age private key for `from_backup`, the path of a key file, or a list of
             them. Private keys never leave this process.
 
@@ -154,13 +158,14 @@ def launch(
 
     Raises:
         NameTaken: The island already exists. With `get_if_exists`, this is raised only if the
-            island has permanently lost its coordinator. Its citizens may still hold data, which
-            `recover` brings back.
+            island is missing the requested storage, archive or encryption, or has permanently lost
+            its coordinator. Its citizens may then still hold data, which `recover` brings back.
         RayNotInitialised: This process is not connected to Ray.
         ClusterTooSmall: The island does not fit on the cluster.
         CannotRecord: A node cannot write to the `record` directory.
         TimedOut: The island was not ready in time.
-        StorageError: The storage directory, archive or backup cannot be used.
+        StorageError: The storage directory, archive or backup cannot be used. Also raised if a
+            stored island's `archive` is omitted or has writes that the files are missing.
         MissingFiles: Too few of a stored island's files were found.
         NotAdmitted: `secret` does not match a stored island's secret.
         NotEnoughCitizens: `citizens` is too low for a stored island's voters.
@@ -171,8 +176,7 @@ def launch(
         FewCitizens: The death of one citizen could lose data or stop writes.
         SharedNodes: The cluster has several nodes, and losing one could stop writes.
         SharedDisk: The island is stored on only one node, or nodes share a file server.
-        NotStored: `storage` or `archive` is in a container's own filesystem, or `get_if_exists`
-            found an island that is not stored or archived as requested.
+        NotStored: `storage` or `archive` is in a container's own filesystem.
         ShortRetention: `keep` is a bare number that amounts to less than a day.
         UserWarning: `get_if_exists` found an island that was launched from another explicitly named
             Ray namespace.
@@ -238,13 +242,15 @@ def launch(
         storage=directory_of(storage, name, "storage"),
         storage_sync=storage_sync,
         archive=archive_of(archive),
-        keep_s=parse_retention(keep, has_archive=archive is not None),
+        keep_s=parse_retention(keep, has_archive=bool(archive)),
         island=name,
-        encrypt_to=parse_recipients(encrypt_to),
-        naming_key="" if encrypt_to is None else new_naming_key(),
+        encrypt_to=() if encrypt_to is False else parse_recipients(encrypt_to),
+        naming_key=new_naming_key() if encrypt_to else "",
         is_num_cpus_given=num_cpus is not None,
         label_selector=checked_selector(label_selector),
     )
+    if create is not None:
+        create = parse_create(create, settings, from_backup)
     moment, accept_loss, hold = parse_restore_options(from_backup, at, accept_loss, hold)
     if settings.storage is not None:
         settings = for_next_launch(settings, None)
@@ -261,7 +267,8 @@ def launch(
         accept_loss=accept_loss,
         hold=hold,
         private_keys=PrivateKeys(decrypt_with),
-        may_create=parse_create(create, settings, from_backup),
+        omitted=Omitted(archive is None, encrypt_to is None, keep is None),
+        create=create,
         quota_bytes=check_quota_bytes(quota_bytes),
     )
     with nullcontext() if settings.storage is None else without_visitors(Path(settings.storage)):
@@ -285,9 +292,9 @@ class LaunchOptions(TypedDict, total=False):
     storage: PathName | None
     storage_sync: bool
     storage_shared: bool
-    archive: PathName | None
-    keep: timedelta | float
-    encrypt_to: str | Sequence[str] | None
+    archive: PathName | Literal[False] | None
+    keep: timedelta | float | None
+    encrypt_to: str | Sequence[str] | Literal[False] | None
     decrypt_with: KeySources | None
     timeout_s: Duration
     progress: bool | None
@@ -329,15 +336,14 @@ def restore(
 
     Raises:
         StorageError: The backup cannot be read or does not contain `at`, in which case nothing is
-            launched. Also raised if a large value is damaged or a replayed call fails.
+            launched. Also raised if a large value is damaged or missing, or a replayed call fails.
         PaxosError: Any other error that `launch` raises.
 
     Warns:
         TimersPending: `hold` is None, and timers or messages are pending. The warning is issued
             before any host starts.
-        ValuesMissing: The backup's directory of large values, or a file in it, is missing. The keys
-            remain, but reading them raises `ValueLost`. To reject such a restore, first call
-            `warnings.simplefilter("error", paxos_ray.ValuesMissing)`.
+        ValuesMissing: `accept_loss` is True, and the backup's directory of large values, or a file
+            in it, is missing. The keys remain, but reading them raises `ValueLost`.
 
     #### The original island
 

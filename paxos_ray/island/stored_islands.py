@@ -36,7 +36,8 @@ from paxos_ray.storage.inventory import (
 )
 from paxos_ray.storage.listing import Findings, browse, delete, examine
 from paxos_ray.storage.paths import PathName
-from paxos_ray.transport.ray_calls import islands, names
+from paxos_ray.transport.ray_calls import call_ray, islands, names
+from paxos_ray.transport.ray_internals import record_storage
 from paxos_ray.wire.errors import RecoveryRefused, StorageError, UnknownIsland
 from paxos_ray.wire.settings import RECOVERY
 
@@ -167,7 +168,9 @@ def erase(name: str, storage: PathName) -> StoredIsland:
             if file.used:  # in use by an island on another cluster
                 raise StorageError(file.path, f"{file.problem}: shut its island down first")
         erased = _describe(name, files, False)
-        run_on_nodes(delete, str(Path(directory, safe_name(name))))
+        island_directory = str(Path(directory, safe_name(name)))
+        run_on_nodes(delete, island_directory)
+        call_ray(record_storage, island_directory, False)
     return erased
 
 

@@ -2,8 +2,8 @@
 
 import logging
 import uuid
-import warnings
 from dataclasses import replace
+from typing import NamedTuple
 
 from paxos_ray.citizen.persistence import PROOF
 from paxos_ray.island.archives.history import (
@@ -19,15 +19,47 @@ from paxos_ray.storage.archives.writer import folder_to_continue, last_launch_in
 from paxos_ray.storage.file import decode_options
 from paxos_ray.storage.inventory import RestartPlan
 from paxos_ray.storage.paths import is_same
-from paxos_ray.wire.errors import InvalidArgument, NotStored, WrongSecret
+from paxos_ray.wire.errors import InvalidArgument, StorageError, WrongSecret
 from paxos_ray.wire.settings import LaunchHistory, Settings, TargetSize
 from paxos_ray.wire.signing import Credentials
 from paxos_ray.wire.urls import redact_url
 
 log = logging.getLogger("paxos_ray")
 
-EMBEDDED_NODE = "embedded"
-"""The node ID of an embedded island."""
+
+class Omitted(NamedTuple):
+    """Which of the options that an island remembers were left out of a start."""
+
+    archive: bool
+    encrypt_to: bool
+    keep: bool
+
+    def filled_from(self, last: Settings, settings: Settings) -> Settings:
+        """Return `settings` with an omitted `encrypt_to` or `keep` taken from `last`."""
+        if self.encrypt_to:
+            settings = replace(settings, encrypt_to=last.encrypt_to, naming_key=last.naming_key)
+        return replace(settings, keep_s=last.keep_s) if self.keep else settings
+
+
+def with_remembered(settings: Settings, omitted: Omitted, plan: RestartPlan) -> Settings:
+    """Complete a restart's settings from the last start.
+
+    Raises `StorageError` if the island has an archive that the caller omitted. It is not filled in,
+    because a copy of the files would then write to the original's archive.
+    """
+    if (options := latest_options(plan)) is None:
+        return settings
+    last = options[0]
+    archive = last.paused_archive if last.archive is None else redact_url(last.archive)
+    if archive is not None and omitted.archive:
+        raise StorageError(
+            str(settings.storage),
+            f"island {settings.island!r} has the archive {archive}, which would miss this start's "
+            "writes: pass it as archive (--archive). To start without it, pass archive=False "
+            "(--no-archive)",
+        )
+    paused_archive = archive if settings.archive is None else None
+    return omitted.filled_from(last, replace(settings, paused_archive=paused_archive))
 
 
 def parse_create(create: bool, settings: Settings, from_backup: object) -> bool:
@@ -69,7 +101,7 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     """
     options = None if plan is None else latest_options(plan)
     if options is not None:
-        _warn_of_changes(options[0], settings)
+        _warn_of_moved_archive(options[0], settings)
         _warn_of_missing_launch(options[0], settings)
     last_launch = "" if options is None else options[0].launch
     number = launch_number(last_launch) + 1
@@ -96,8 +128,8 @@ def for_next_launch(settings: Settings, plan: RestartPlan | None) -> Settings:
     )
 
 
-def _warn_of_changes(last: Settings, settings: Settings) -> None:
-    """Log changes since the last start that weaken the island's backups if they are mistakes."""
+def _warn_of_moved_archive(last: Settings, settings: Settings) -> None:
+    """Log a warning if the last start had a different archive."""
     if last.archive and settings.archive and not is_same(last.archive, settings.archive):
         log.warning(
             "island %r now archives to %r, but its last start used %r, which receives no more "
@@ -106,8 +138,6 @@ def _warn_of_changes(last: Settings, settings: Settings) -> None:
             redact_url(settings.archive),
             redact_url(last.archive),
         )
-    if last.encrypt_to:
-        warn_if_unencrypted(settings, "had encrypt_to at its last start")
 
 
 def _warn_of_missing_launch(last: Settings, settings: Settings) -> None:
@@ -126,35 +156,6 @@ def _warn_of_missing_launch(last: Settings, settings: Settings) -> None:
             settings.island,
             redact_url(url),
             finding,
-        )
-
-
-def warn_if_unencrypted(settings: Settings, reason: str) -> None:
-    """Log a warning if there is no `encrypt_to`, although this `reason` suggests one."""
-    if not settings.encrypt_to:
-        log.warning(
-            "island %r %s, but its backups and any archive will not be encrypted. To encrypt "
-            "them, pass encrypt_to (--encrypt-to) on every start",
-            settings.island,
-            reason,
-        )
-
-
-def began_embedded(plan: RestartPlan) -> bool:
-    """Return whether the island has a citizen that `embed` created or restored."""
-    citizens = plan.government.citizens.values()
-    return any(citizen.properties.get("node") == EMBEDDED_NODE for citizen in citizens)
-
-
-def warn_of_dropped_archive(settings: Settings, plan: RestartPlan, stacklevel: int = 1) -> None:
-    """Warn if the island had an archive at its last start but has none now."""
-    options = latest_options(plan)
-    if settings.archive is None and options is not None and options[0].archive is not None:
-        warnings.warn(
-            f"island {settings.island!r} had the archive {redact_url(options[0].archive)}, which "
-            "will no longer receive its writes: pass archive at each start to continue it",
-            NotStored,
-            stacklevel=stacklevel + 1,
         )
 
 

@@ -217,6 +217,29 @@ def _kept_level_key(republic: str) -> bytes:
     return f"paxos_ray:kept-level-1:{root_of(republic)}".encode()
 
 
+_TRACK_STORAGE = "notice that an island's files have vanished"
+
+
+@uses_private_ray(_TRACK_STORAGE, _skip)
+def record_storage(directory: str, has_island: bool) -> None:
+    """Record in Ray's key-value store whether an island is stored in this directory."""
+    from ray.experimental.internal_kv import _internal_kv_put
+
+    _internal_kv_put(_storage_key(directory), b"1" if has_island else b"0", True)
+
+
+@uses_private_ray(_TRACK_STORAGE, _skip)
+def is_storage_recorded(directory: str) -> bool | None:
+    """Return whether `record_storage` last recorded an island there, or None if Ray cannot tell."""
+    from ray.experimental.internal_kv import _internal_kv_get
+
+    return bool(_internal_kv_get(_storage_key(directory)) == b"1")
+
+
+def _storage_key(directory: str) -> bytes:
+    return b"paxos_ray:stored-1:" + directory.encode(errors="surrogateescape")
+
+
 class _NoActor:
     _actor_id = b""
 

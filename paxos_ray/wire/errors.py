@@ -40,7 +40,8 @@ class NameTaken(IslandError, ValueError):
     """`launch` cannot use this name because another island has it.
 
     That island is running, is being recovered, or has permanently lost its coordinator and must be
-    recovered. The message says which.
+    recovered. With `get_if_exists`, it may be missing the requested storage, archive or encryption.
+    The message says which.
     """
 
 
@@ -192,8 +193,8 @@ class MissingFiles(IslandError, RuntimeError):
     """A stored island cannot restart yet, because too many voters' files are missing.
 
     The message names the voters that have no file on any of this cluster's nodes. With
-    `create=False`, `launch` and `embed` also raise this error if they find no files at all. Nothing
-    was changed.
+    `create=False`, `launch` and `embed` also raise this error if they find no files at all, as does
+    `launch` by default if this cluster had the island. Nothing was changed.
     """
 
 
@@ -378,8 +379,8 @@ class TimersPending(UserWarning):
 class NotStored(UserWarning):
     """An island's state is less durable than the caller of `launch` expects.
 
-    Either its files will be deleted along with a container, or `get_if_exists` returned a running
-    island that does not have the requested storage or archive.
+    Either its files will be deleted along with a container, or a held copy is taking over the
+    archive of an island that may still be running.
     """
 
 

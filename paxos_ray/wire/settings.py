@@ -212,6 +212,8 @@ class Settings:
         history: A stored island's earlier launches, which reveal whether its files are outdated.
         kept_level: The feature level that the island stays at, or 0. Unlike the other settings, it
             can change after launch. See `citizen.kept_level`.
+        paused_archive: The redacted location of an archive that a stored island had before it was
+            started with `archive=False`.
     """
 
     parliament_size: int = 5
@@ -239,6 +241,7 @@ class Settings:
     naming_key: str = field(default="", repr=False)
     history: LaunchHistory = field(default=(), repr=False)
     kept_level: int = 0
+    paused_archive: str | None = None
 
     __repr__ = redacted_repr
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import paxos_ray
-from paxos_ray import ArchiveStatus, Island, NotStored, launch
+from paxos_ray import ArchiveStatus, Island, NameTaken, launch
 from paxos_ray.cli.output.status_table import notes
 from paxos_ray.island import ray_cluster
 
@@ -24,11 +24,11 @@ def test_the_url_of_a_backup_or_archive(
     island, where = launch(name, 1), ("--address", cluster)
     backup = island.backup(URL)
     assert backup.url == URL
-    with pytest.warns(NotStored) as warned:
+    with pytest.raises(NameTaken) as raised:
         launch(name, 1, archive=URL, get_if_exists=True)
     status = replace(island.status(), archive=ArchiveStatus(URL))
     monkeypatch.setattr(Island, "status", lambda *_, **__: status)
-    texts = [repr(backup), repr(status), str(warned[0].message), json.dumps([*notes(status)])]
+    texts = [repr(backup), repr(status), str(raised.value), json.dumps([*notes(status)])]
     commands = [("backup", name, URL, *where), ("archive", URL), ("status", name, *where)]
     commands += [(*arguments, "--json") for arguments in commands] + [
         ("shutdown", name, "--yes", *where)

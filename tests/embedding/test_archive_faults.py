@@ -141,9 +141,8 @@ def test_a_damaged_first_state_falls_back_to_the_previous_span(embed, archive):
     assert embed("copy", from_backup=archive).counter("sold").value() == 2
 
 
-@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
 def test_a_damaged_first_state_after_a_gap_suggests_an_earlier_moment(embed, archive):
-    for url in archive, None, archive:
+    for url in archive, False, archive:
         island = embed(archive=url)
         island.counter("sold").increment()
         island.shutdown()

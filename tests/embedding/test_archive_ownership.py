@@ -38,7 +38,6 @@ def sell_and_stop(island, count=1):
     return sold
 
 
-@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
 @pytest.mark.parametrize("use", ["commands", "starts"])
 @pytest.mark.parametrize("copied", ["running", "stopped", "before the archive"])
 def test_using_an_outdated_folder_does_not_make_it_current(embed, archive, tmp_path, copied, use):
@@ -54,7 +53,7 @@ def test_using_an_outdated_folder_does_not_make_it_current(embed, archive, tmp_p
             with pytest.raises(SystemExit, match="0"):
                 main(["status", "shop", "--address", str(folder)])
         else:
-            embed(storage=folder).shutdown()
+            embed(storage=folder, archive=False).shutdown()
     with pytest.raises(StorageError, match="the folder is an old copy"):
         embed(storage=tmp_path / "old", archive=archive)
     sell_and_stop(embed(archive=archive))
@@ -237,12 +236,11 @@ def run_clone(island, directory):
         subprocess.run([sys.executable, "-c", CLONE], cwd=directory, timeout=SOON_S, check=True)
 
 
-@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
 def test_a_killed_upload_does_not_admit_an_outdated_folder(embed, archive, tmp_path):
     sell_and_stop(embed(archive=archive))
     shutil.copytree(tmp_path / "state", tmp_path / "old")
     sell_and_stop(embed(archive=archive), 99)
-    embed().shutdown()  # the next start needs a new folder in the archive
+    embed(archive=False).shutdown()  # the next start needs a new folder in the archive
     kill_during_upload(tmp_path)
     with pytest.raises(StorageError, match="the folder is an old copy"):
         embed(storage=tmp_path / "old", archive=archive)

@@ -37,7 +37,6 @@ def test_a_changed_archive_is_reported(server, archive, caplog):
     assert f"'{archive}'" in caplog.text and f"'{archive}\\r'" in caplog.text
 
 
-@pytest.mark.filterwarnings("ignore::paxos_ray.NotStored")
 @pytest.mark.parametrize("auto_restore", [False, True])
 def test_an_unmounted_archive_is_reported(server, archive, tmp_path, caplog, auto_restore):
     def warns(**options):
@@ -58,7 +57,7 @@ def test_an_unmounted_archive_is_reported(server, archive, tmp_path, caplog, aut
     disk.rename(archive)
     assert warns(), "the writes of two starts are hidden under the mount point"
     assert not warns()
-    assert not warns(archive=None, auto_restore=False)
+    assert not warns(archive=False, auto_restore=False)
     assert not warns()
 
     archive.rename(disk)
@@ -105,7 +104,7 @@ def test_auto_restore_needs_all_large_values(server, archive, tmp_path, pattern)
     assert (path.name in str(caught.value)) == (pattern == "*.key")
     assert set(archive.rglob("*")) == before
     with pytest.warns(ValuesMissing):
-        server("copy", from_backup=archive, archive=None, auto_restore=False)
+        server("copy", from_backup=archive, archive=None, auto_restore=False, accept_loss=True)
     moved.rename(path)
     assert server(create=False).large_map("files").get("logo") == b"pixels"
 
@@ -130,18 +129,6 @@ def test_an_unusable_private_key_is_reported_at_the_start(server, caplog, source
     assert "decrypt_with" not in caplog.text
     server(encrypt_to=NEW_KEY.public, decrypt_with=source)
     assert "decrypt_with" in caplog.text and KEY.private not in caplog.text
-
-
-def test_dropped_encryption_is_reported(embed, tmp_path, caplog):
-    island = embed(encrypt_to=KEY.public)
-    options = {"from_backup": island.backup(tmp_path / "backup").url, "decrypt_with": KEY.private}
-    island.shutdown()
-    embed("encrypted", encrypt_to=NEW_KEY.public, **options)
-    assert "not be encrypted" not in caplog.text
-    embed()
-    assert caplog.text.count("not be encrypted") == 1
-    embed("plain", **options)
-    assert caplog.text.count("not be encrypted") == 2
 
 
 def test_verify_with_a_key_reports_plaintext():

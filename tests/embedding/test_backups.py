@@ -145,7 +145,7 @@ def test_a_failed_restore_leaves_nothing(embed, backup, tmp_path):
     assert os.listdir(tmp_path / "state" / "shop") == []
     value.unlink()
     with pytest.warns(ValuesMissing, match="logo"):
-        assert embed(from_backup=backup).counter("sold").value() == 5
+        assert embed(from_backup=backup, accept_loss=True).counter("sold").value() == 5
 
 
 KILLED_RESTORE = """
@@ -209,7 +209,7 @@ def test_an_archive_is_neither_dropped_nor_forked_silently(embed, tmp_path):
         embed(storage=tmp_path / "old", archive=archive)
     with pytest.raises(StorageError, match=r"another island.*embed\(…, from_backup="):
         embed(storage=tmp_path / "new", archive=archive)
-    with pytest.warns(NotStored, match="had the archive"):
+    with pytest.raises(StorageError, match="has the archive"):
         embed()
 
 

@@ -106,16 +106,18 @@ def test_after_a_rotation_the_new_key_alone_restores_new_moments(embed, tmp_path
 
 
 @pytest.mark.parametrize("has_marker", [True, False])
-def test_a_start_without_the_option_writes_nothing(embed, tmp_path, has_marker):
+def test_a_start_without_encryption_writes_nothing(embed, tmp_path, has_marker):
     archive = tmp_path / "archive"
     embed(archive=archive, encrypt_to=KEY.public).shutdown()
     if not has_marker:
         (archive / ENCRYPTION_MARKER).unlink()
     before = set(archive.rglob("*"))
     with pytest.raises(StorageError, match="archive is encrypted: pass"):
-        embed(archive=archive)
+        embed(archive=archive, encrypt_to=False)
     with pytest.raises(StorageError, match="archive is encrypted: pass"):
-        embed("copy", archive=archive, from_backup=archive, decrypt_with=KEY.private)
+        embed(
+            "copy", archive=archive, from_backup=archive, decrypt_with=KEY.private, encrypt_to=False
+        )
     with pytest.raises(StorageError, match="archive is encrypted: pass"):
         writer(str(archive)).open()  # a citizen whose settings passed through an older process
     assert set(archive.rglob("*")) == before

@@ -134,7 +134,6 @@ def test_a_visit_keeps_the_settings_and_founds_nothing(stored, tmp_path):
 @pytest.mark.parametrize(
     ("kind", "warning", "text"),
     [
-        ("tmpfs", NotStored, "when the machine restarts"),
         ("overlay", NotStored, "with their container"),
         ("nfs4", SharedDisk, "machines can share"),
         ("fakeowner", SharedDisk, "use a named volume"),

@@ -11,7 +11,7 @@ import pytest
 import ray
 
 import paxos_ray
-from paxos_ray import NotStored, StorageError, attach, launch
+from paxos_ray import StorageError, attach, launch
 from paxos_ray.island import launcher
 from paxos_ray.remote_clients.stored_folder import StoredFolder
 from paxos_ray.storage.file import SUFFIX
@@ -110,9 +110,9 @@ def test_one_citizen_goes_there_and_back_until_it_is_scaled(embed, name, tmp_pat
     island = embed(name, archive=tmp_path / "archive")
     assert island.actors("tills", Till, hosts=1)["a"].pid() == os.getpid()
     island.shutdown()
-    with pytest.warns(NotStored, match="had the archive") as warned:
-        island = launch(name, 1, storage=storage)
-    assert [each.filename for each in warned if each.category is NotStored] == [__file__]
+    with pytest.raises(StorageError, match="has the archive"):
+        launch(name, 1, storage=storage)
+    island = launch(name, 1, storage=storage, archive=False)
     assert island.actors("tills")["a"].pid() != os.getpid()
     with ThreadPoolExecutor(1) as pool:
         serving = pool.submit(island.serve_forever)
@@ -120,10 +120,10 @@ def test_one_citizen_goes_there_and_back_until_it_is_scaled(embed, name, tmp_pat
         shut_down(attach(name), storage)
         assert serving.result(SOON_S) is None
 
-    island = embed(name)
+    island = embed(name, archive=False)
     assert island.actors("tills", Till, hosts=1)["a"].pid() == os.getpid()
     island.shutdown()
-    island = launch(name, 1, storage=storage)
+    island = launch(name, 1, storage=storage, archive=False)
     (storage / name / OWNER).unlink()
     with pytest.raises(StorageError, match="runs on a Ray cluster"):
         embed(name, timeout_s=0.1)

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator
@@ -258,34 +257,6 @@ def test_a_node_that_can_only_read_the_archive_is_named(
     with pytest.raises(StorageError, match=r"10\.0\.0\.7 .* but not write \(Access Denied\)"):
         archive.check_archive(settings)
     assert not list(tmp_path.iterdir())
-
-
-@pytest.mark.parametrize("writes", [2, 30], ids=["fewer writes", "more writes"])
-def test_an_earlier_copy_of_the_files_starts_a_new_span(name: str, tmp_path: Path, writes) -> None:
-    storage, copy, url = tmp_path / "files", tmp_path / "copy", tmp_path / "archive"
-
-    def run(counter: str, writes: int) -> None:
-        island = launch(name, 1, storage=storage, archive=url)
-        for _ in range(writes):
-            island.counter(counter).increment(1)
-        island.shutdown()
-
-    def counted(**options) -> dict[str, int]:
-        island = restore(name, url, 1, **options)
-        found = {each: island.counter(each).value() for each in ("first", "given up", "last")}
-        island.shutdown()
-        return found
-
-    run("first", 3)
-    shutil.copytree(storage, copy)
-    run("given up", 10)
-    (before,) = archived(url)
-    shutil.rmtree(storage)
-    shutil.copytree(copy, storage)
-    run("last", writes)
-    assert counted() == {"first": 3, "given up": 0, "last": writes}
-    assert archived(url)[0] == before and len(archived(url)) == 2
-    assert counted(at=before.until) == {"first": 3, "given up": 10, "last": 0}
 
 
 def test_a_large_value_that_the_archiving_citizen_never_got(

@@ -1,6 +1,5 @@
 """Restores and takeovers of an archive on Ray."""
 
-import shutil
 import time
 from datetime import UTC, datetime
 
@@ -62,11 +61,10 @@ def test_a_held_copy_of_a_moment_in_an_outage_takes_the_archive(name, tmp_path, 
     island.shutdown(archive=False)
 
 
-def test_a_truncated_state_and_outdated_files_are_reported(name, tmp_path, monkeypatch, caplog):
+def test_a_truncated_state_is_reported(name, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(archiver, "STATES_PER_PERIOD", 10**9)
     url = tmp_path / "archive"
     embed(name, storage=tmp_path / "state", archive=url).shutdown()
-    shutil.copytree(tmp_path / "state", tmp_path / "old")
     island = embed(name, storage=tmp_path / "state", archive=url)
     island.counter("sold").increment(5)
     until(lambda: list(url.glob("*/*.state")))
@@ -75,6 +73,3 @@ def test_a_truncated_state_and_outdated_files_are_reported(name, tmp_path, monke
     island = restore(name, url, 1)
     assert island.counter("sold").value() == 5 and "older state" in caplog.text
     island.shutdown()
-    for folder in ("state", "old"):
-        launch(name, 1, storage=tmp_path / folder, archive=url).shutdown()
-        assert ("older than its archive" in caplog.text) == (folder == "old")

@@ -15,6 +15,7 @@ from paxos_ray.client.large_values import CallDeadline, send
 from paxos_ray.island.backups import large_values
 from paxos_ray.island.backups.large_values import retained, save_values, stored_values
 from paxos_ray.local.server import CompletedCall
+from paxos_ray.storage.backups.encryption import NO_KEYS
 from paxos_ray.storage.large_values import ValueFiles
 from paxos_ray.wire.large_values import Content, PackedValue
 from tests.support.clocks import time_with
@@ -132,7 +133,7 @@ def test_a_restore_names_the_key_of_a_damaged_or_missing_value(
     island: Island, tmp_path: Path, truncated: Path
 ) -> None:
     with pytest.raises(StorageError, match=r"damaged.*'v1' of large map 'models'"):
-        list(stored_values("shop", f"{tmp_path}/backup.values/", VALUES))
+        list(stored_values("shop", f"{tmp_path}/backup.values/", VALUES, NO_KEYS, True))
     truncated.unlink()
     with pytest.warns(ValuesMissing, match="'v1' of large map 'models'"):
-        list(stored_values("shop", f"{tmp_path}/backup.values/", VALUES))
+        list(stored_values("shop", f"{tmp_path}/backup.values/", VALUES, NO_KEYS, True))

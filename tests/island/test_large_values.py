@@ -65,8 +65,10 @@ def test_lost_values_are_named_and_block_nothing(
     island.backup(file)
     island.shutdown()
     shutil.rmtree(tmp_path / "first.values")
+    with pytest.raises(StorageError, match=r"'v000' of large map 'new/models'.*accept_loss"):
+        paxos_ray.restore(name, file, 4)
     with pytest.warns(ValuesMissing, match="'v000' of large map 'new/models'") as warned:
-        island = paxos_ray.restore(name, file, 4)
+        island = paxos_ray.restore(name, file, 4, accept_loss=True)
     lost = tuple(("new/models", key) for key in keys)
     assert [each.message.keys for each in warned] == [lost]
 

@@ -1,7 +1,6 @@
 """Programs that launch the same island, one after the other or at the same time."""
 
 import threading
-import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,6 @@ from paxos_ray import (
     InvalidArgument,
     Island,
     NameTaken,
-    NotStored,
     StorageError,
     TimedOut,
     WrongSecret,
@@ -170,20 +168,6 @@ def test_a_failed_launch_does_not_affect_another_client_s_island(
     with pytest.raises(TimedOut, match="too late"):
         launch(name, timeout_s=SOON_S, progress=False)
     assert other[0].counter("count").increment(1, timeout_s=SOON_S) == 1
-
-
-@pytest.mark.filterwarnings("ignore::paxos_ray.FewCitizens")
-@pytest.mark.filterwarnings("ignore::paxos_ray.SharedDisk")
-def test_an_island_that_is_not_stored_as_asked_says_so(name: str, tmp_path: Path) -> None:
-    launch(name, 1, progress=False)
-    with pytest.warns(NotStored, match=f"storage in {tmp_path}.* has none"):
-        attached = get(name, storage=tmp_path)
-    attached.shutdown()
-    with warnings.catch_warnings():
-        warnings.filterwarnings("error", ".* is already running", NotStored)
-        get(name, citizens=1, storage=tmp_path)
-        assert get(name, storage=tmp_path).status().storage is not None
-        get(name)
 
 
 def test_get_if_exists_must_be_a_bool() -> None:

@@ -104,7 +104,7 @@ def test_a_call_that_would_fail_now_needs_consent(name, installed, tmp_path: Pat
     crash(name)
     installed.install(CHANGED)
     with pytest.raises(StorageError, match=r"sell of 'till'.*currency.*paxos-ray recover"):
-        launch(name, storage=storage)
+        launch(name, storage=storage, archive=False)
     with pytest.raises(StorageError, match=r"sell of 'till'.*currency.*accept_loss"):
         restore(name, archive, 1)
     restored = restore(f"{name} restored", archive, 1, accept_loss=True)
@@ -142,7 +142,7 @@ def test_a_call_that_has_failed_stays_undone(name, installed, tmp_path: Path) ->
     await_archive(island)
     crash(name)
     installed.install(PRICES)
-    assert launch(name, 1, storage=storage).get("till").count() == 1
+    assert launch(name, 1, storage=storage, archive=False).get("till").count() == 1
     assert restore(f"{name} restored", archive, 1).get("till").count() == 1
 
 

@@ -171,8 +171,8 @@ class Deployment:
 
     def start(self, source: Path | None = None, **options: Any) -> None:
         """Launch the island, or restore it from `source`. If its archive is refused, choose another
-        place, as the error advises."""
-        archive = self.archive and self.archive.path
+        place, and if large values are lost, accept that, as the errors advise."""
+        archive = False if self.archive is None else self.archive.path
         own = {"storage": self.storage, "storage_sync": self.sync, "archive": archive}
         own = {**own, "citizens": self.citizens, "timeout_s": SOON_S, **options}
         shown = [f"{key}={getattr(value, 'name', value)}" for key, value in own.items()]
@@ -183,7 +183,12 @@ class Deployment:
             else:
                 self.program.module("restore", self.name, source, **own)
         except StorageError as error:
-            if archive in (None, source) or "another place" not in str(error):
+            if "some large values" in str(error):
+                self.refused(error, "accept_loss")
+                self.start(source, **options, accept_loss=True)
+                return
+            is_taken = "another place" in str(error) or "another archive" in str(error)
+            if not archive or archive == source or not is_taken:
                 raise
             self.refused(error, archive.name)
             self.archive = Archive(self.new_path("archive"))

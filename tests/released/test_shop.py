@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -49,11 +50,12 @@ def each_of(forms: list[Path]) -> pytest.MarkDecorator:
 
 @pytest.mark.slow
 @each_of(STORED)
-@pytest.mark.filterwarnings("ignore:island 'shop' had the archive")
 @pytest.mark.may_log("large (value is|values are) lost")
 def test_the_embedded_island_continues(stored: Path, tmp_path: Path) -> None:
-    def embed(source: Path | None = None) -> paxos_ray.Island:
-        return paxos_ray.embed("shop", storage=tmp_path, from_backup=source)
+    def embed(source: Path | None = None, **options: Any) -> paxos_ray.Island:
+        return paxos_ray.embed(
+            "shop", storage=tmp_path, archive=False, from_backup=source, **options
+        )
 
     island = open_island(stored, "shop", tmp_path, embed, embed)
     try:
@@ -67,7 +69,7 @@ def test_the_embedded_island_continues(stored: Path, tmp_path: Path) -> None:
 # Once the previous release has reopened an island, it no longer matters which one wrote it.
 @each_of([path for path in STORED if not needs_old_python(path) or path.parts[-3] == SERVED])
 def test_the_island_continues_on_ray(stored: Path, name: str, tmp_path: Path) -> None:
-    launch = partial(paxos_ray.launch, name, 1, storage=tmp_path)
+    launch = partial(paxos_ray.launch, name, 1, storage=tmp_path, archive=False)
     restore = partial(paxos_ray.restore, name, citizens=1, hold=True)
     check_island(open_island(stored, name, tmp_path, launch, restore), stored)
 
@@ -81,7 +83,7 @@ def open_island(
     name: str,
     storage: Path,
     start: Callable[[], paxos_ray.Island],
-    restore: Callable[[Path], paxos_ray.Island],
+    restore: Callable[..., paxos_ray.Island],
 ) -> paxos_ray.Island:
     if stored.name in ("crashed", "stopped"):
         shutil.copytree(stored / "shop", storage / name)
@@ -93,7 +95,7 @@ def open_island(
         source = back_up_after_refusal(restore, source, storage)
     missing = pytest.warns(paxos_ray.ValuesMissing, match="'logo'")
     with nullcontext() if has_values(stored) else missing:
-        island = restore(source)
+        island = restore(source, accept_loss=not has_values(stored))
     assert island.status().held and island.release()
     return island
 

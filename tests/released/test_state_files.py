@@ -86,7 +86,7 @@ def test_each_run_is_found_by_its_indexes(source: Path, tmp_path: Path) -> None:
 def test_the_actors_and_runs_continue(source: Path, name: str, tmp_path: Path) -> None:
     if source.name == "stored":
         shutil.copytree(source, tmp_path / name)
-        island = paxos_ray.launch(name, 1, storage=tmp_path)
+        island = paxos_ray.launch(name, 1, storage=tmp_path, archive=False)
     else:
         island = paxos_ray.restore(name, source, 1, storage=tmp_path)
     with shop_module(FOLDERS[0], "diaries") as diaries:

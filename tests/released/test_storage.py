@@ -123,7 +123,7 @@ def test_an_archive_is_read_whole(path: Path) -> None:
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
 def test_an_island_with_a_users_class_continues(folder: Path, name: str, tmp_path: Path) -> None:
     shutil.copytree(folder / "bank", tmp_path / name)
-    launch = partial(paxos_ray.launch, name, 1, storage=tmp_path)
+    launch = partial(paxos_ray.launch, name, 1, storage=tmp_path, archive=False)
     stop_after_refusal(launch, name, tmp_path)
     island = launch()
     assert island.deploy("inventory", client.Inventory).left("rope") == 2

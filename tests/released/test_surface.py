@@ -33,6 +33,20 @@ INTENDED = {
     "the default of `paxos-ray explore --changes` is 0, and was 1": SMALLER,
     "the default of `paxos-ray explore --faults` is 0, and was 1": SMALLER,
     **{
+        f"the default of `{option}` is None, and was {was}": (
+            "a restart now treats an omitted option differently from an explicit one"
+        )
+        for option, was in {
+            "paxos_ray.launch(create=…)": True,
+            "paxos_ray.launch(keep=…)": 604800.0,
+            "paxos_ray.embed(keep=…)": 604800.0,
+            "paxos-ray launch --no-create": True,
+            "paxos-ray http --no-create": True,
+            "paxos-ray launch --keep": 7.0,
+            "paxos-ray restore --keep": 7.0,
+        }.items()
+    },
+    **{
         f"the default of `paxos_ray.{method}(timeout_s=…)` is None, and was 120.0": (
             "hosts now wait longer for running turns, which must not make the call time out"
         )

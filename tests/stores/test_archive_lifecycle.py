@@ -80,8 +80,7 @@ def test_a_start_during_an_outage_says_how_to_continue(s3, tmp_path, monkeypatch
             paxos_ray.embed("shop", **options)
         with pytest.raises(StorageError):
             paxos_ray.embed("shop", **options | {"storage": tmp_path / "new"}, auto_restore=True)
-    with pytest.warns(paxos_ray.NotStored):
-        paxos_ray.embed("shop", storage=tmp_path).shutdown()
+    paxos_ray.embed("shop", storage=tmp_path, archive=False).shutdown()
     s3.resume()
     paxos_ray.embed("shop", **options).shutdown()
 

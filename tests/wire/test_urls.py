@@ -10,6 +10,7 @@ from fsspec.implementations.memory import MemoryFileSystem
 
 from paxos_ray import ArchiveStatus, InvalidArgument, StorageError, ValuesMissing, archived
 from paxos_ray.island.backups.large_values import stored_values
+from paxos_ray.storage.backups.encryption import NO_KEYS
 from paxos_ray.storage.locations import check_atomic_writes, write_bytes
 from paxos_ray.storage.paths import local_path, url_of
 from paxos_ray.wire.large_values import Content
@@ -91,7 +92,7 @@ def test_errors_and_their_causes_have_no_password(
 def test_a_warning_has_no_password() -> None:
     lost = {Content("0" * 40, 1, 1): ["models/a"]}
     with pytest.warns(ValuesMissing, match=r"ann:\*\*\*@host"):
-        list(stored_values("shop", f"{URL}/values/", lost))
+        list(stored_values("shop", f"{URL}/values/", lost, NO_KEYS, accept_loss=True))
 
 
 def test_a_field_has_the_url_and_the_repr_hides_its_password() -> None:

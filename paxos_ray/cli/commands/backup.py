@@ -157,7 +157,7 @@ def restore(
         bool,
         typer.Option(
             "--accept-loss",
-            help="Continue even if the backup is missing rows, or if archived calls that "
+            help="Continue even if rows or large values are missing, or if archived calls that "
             "originally succeeded now fail, for example because a module has changed.",
         ),
         After("quota"),

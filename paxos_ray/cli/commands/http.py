@@ -17,7 +17,7 @@ import paxos_ray
 from paxos_ray.cli import cluster, options, secret
 from paxos_ray.cli.commands.actor_lookup import Group, KeyType, OfType
 from paxos_ray.cli.commands.class_options import imported
-from paxos_ray.cli.commands.launch_options import Create
+from paxos_ray.cli.commands.launch_options import ArchiveOptions, Create
 from paxos_ray.cli.exit_codes import CommandError, Exit
 from paxos_ray.cli.listeners import bind, is_loopback
 from paxos_ray.cli.options import Address, IslandName, storage_directory
@@ -122,7 +122,9 @@ def http(
         bool,
         typer.Option("--reload", help="With --embed: restart whenever a Python file changes."),
     ] = False,
-    create: Create = True,
+    create: Create = None,
+    *,
+    archiving: ArchiveOptions,
 ) -> None:
     """Serve a durable actor class over HTTP until Ctrl-C.
 
@@ -159,6 +161,9 @@ def http(
     is_client = is_folder(address) or is_gateway(address)
     if is_client and storage is not None:
         raise CommandError("a client cannot start an island: leave out --storage", Exit.USAGE)
+    if any(archiving) and storage is None and embed is None:
+        raise CommandError("the archive options need --storage or --embed", Exit.USAGE)
+    start = archiving.arguments() | ({} if create is None else {"create": create})
     token = _take_token(listen)
     api = _Api(
         group,
@@ -177,13 +182,13 @@ def http(
         if is_client:
             _serve_as_client(name, api, address, listener)
         elif embed is None:
-            _serve_on_ray(name, api, storage, create, address, listener)
+            _serve_on_ray(name, api, storage, start, address, listener)
         elif not reload:
-            _serve_embedded(name, api, embed, create, secret.current(), listener)
+            _serve_embedded(name, api, embed, start, secret.current(), listener)
         else:
             from paxos_ray.cli.http_reload import serve_with_reloads
 
-            serve = partial(_serve_embedded, name, api, embed, create, secret.current())
+            serve = partial(_serve_embedded, name, api, embed, start, secret.current())
             serve_app = partial(_serve, shutdown_timeout_s=_EMBEDDED_SHUTDOWN_TIMEOUT_S)
             raise typer.Exit(128 + serve_with_reloads(serve, serve_app, listener, embed))
 
@@ -257,7 +262,7 @@ def _serve_on_ray(
     name: str,
     api: _Api,
     storage: str | None,
-    create: bool,
+    start: dict[str, Any],
     address: str | None,
     listener: socket.socket,
 ) -> None:
@@ -269,7 +274,7 @@ def _serve_on_ray(
     with cluster.embedded() if starts_ray else cluster.running(address):
         # Load after connecting, because the module may import Ray.
         served, make_app = api.load(is_embedded=False, is_ray_client=cluster.is_ray_client(address))
-        island = _island(name, storage, create)
+        island = _island(name, storage, start)
         _deploy_if_missing(island, api.group, served)
         app = make_app(island, secret.current())
         _announce(api.group, listener)
@@ -285,10 +290,15 @@ def _serve_as_client(name: str, api: _Api, address: str | None, listener: socket
 
 
 def _serve_embedded(
-    name: str, api: _Api, folder: Path, create: bool, key: bytes | None, listener: socket.socket
+    name: str,
+    api: _Api,
+    folder: Path,
+    start: dict[str, Any],
+    key: bytes | None,
+    listener: socket.socket,
 ) -> None:
     served, make_app = api.load(is_embedded=True)
-    island = paxos_ray.embed(name, storage=folder, create=create, secret=key)
+    island = paxos_ray.embed(name, storage=folder, secret=key, **start)
     try:
         island.actors(api.group, served)
         app = make_app(island, key)
@@ -342,19 +352,22 @@ def _parse_error(text: str) -> tuple[Any, int]:
     return imported(name), int(status)
 
 
-def _island(name: str, storage: str | None, create: bool) -> paxos_ray.Island:
-    if name in paxos_ray.islands():
-        return secret.attach(name)
-    if storage is None:  # a default could launch an empty island in place of a stored one
-        raise CommandError(
-            f"the island {name} is not running: launch it, or pass its directory with --storage",
-            Exit.REFUSED,
-        )
+def _island(name: str, storage: str | None, start: dict[str, Any]) -> paxos_ray.Island:
+    running = secret.attach(name) if name in paxos_ray.islands() else None
+    if storage is None:
+        if running is None:  # a default could launch an empty island in place of a stored one
+            raise CommandError(
+                f"the island {name} is not running: launch it, or pass its directory with "
+                "--storage",
+                Exit.REFUSED,
+            )
+        return running
     folder = os.path.abspath(os.path.expanduser(storage))
-    say(f"Starting the island {name}, which is stored in {folder}.")
-    with warnings.catch_warnings(record=True) as warned:
+    if running is None:
+        say(f"Starting the island {name}, which is stored in {folder}.")
+    with warnings.catch_warnings(record=True) as warned:  # `launch` also checks a running island
         island = paxos_ray.launch(
-            name, storage=folder, create=create, secret=secret.current(), get_if_exists=True
+            name, storage=folder, secret=secret.current(), get_if_exists=True, **start
         )
     for warning in warned:
         say(f"paxos-ray: {warning.message}", style="yellow")

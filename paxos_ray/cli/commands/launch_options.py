@@ -1,9 +1,9 @@
-"""Options for a new island, shared by `launch` and `restore`."""
+"""Options for starting an island, shared by `launch`, `restore` and `http`."""
 
 import json
 import re
 from datetime import timedelta
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 import typer
 
@@ -11,11 +11,13 @@ from paxos_ray.cli.commands.quota import QuotaOption, parse_size
 from paxos_ray.cli.options import ClusterAddress, Json, Record, Timeout
 
 Create = Annotated[
-    bool,
+    bool | None,
     typer.Option(
         "--create/--no-create",
+        show_default=False,
         help="Create an empty island if no stored one is found. Use --no-create in production, "
-        "where the nodes or the volume holding its files may not be available yet.",
+        "where the nodes or the volume holding its files may not be available yet. With neither "
+        "option, one is created unless this cluster had the island and its files have vanished.",
     ),
 ]
 
@@ -37,6 +39,64 @@ EncryptTo = Annotated[
         help="Encrypt backups and archives to this age public key. Repeatable.",
     ),
 ]
+
+NoEncrypt = Annotated[
+    bool,
+    typer.Option(
+        "--no-encrypt",
+        help="Stop encrypting. By default, a stored or restored island keeps its public keys.",
+    ),
+]
+
+Archive = Annotated[
+    str | None,
+    typer.Option(
+        "--archive",
+        metavar="URL",
+        help="Continuously write the log and state to this directory for point-in-time "
+        "recovery. Must be a URL or a path that all nodes share.",
+    ),
+]
+
+NoArchive = Annotated[
+    bool, typer.Option("--no-archive", help="Start a stored island without its archive.")
+]
+
+Keep = Annotated[
+    float | None,
+    typer.Option(
+        "--keep",
+        min=0.001,
+        metavar="DAYS",
+        help="The retention period of the archive. Defaults to a stored island's last value, or 7.",
+    ),
+]
+
+
+class ArchiveOptions(NamedTuple):
+    """The options for an island's archive and encryption. See `option_groups`."""
+
+    archive: Archive = None
+    no_archive: NoArchive = False
+    keep: Keep = None
+    encrypt_to: EncryptTo = None
+    no_encrypt: NoEncrypt = False
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the keyword arguments for `launch` or `embed`. Raises `typer.BadParameter`."""
+        return {
+            "archive": _unless_off(self.archive, "--archive", self.no_archive, "--no-archive"),
+            "encrypt_to": _unless_off(
+                self.encrypt_to or None, "--encrypt-to", self.no_encrypt, "--no-encrypt"
+            ),
+            "keep": None if self.keep is None else timedelta(days=self.keep),
+        }
+
+
+def _unless_off[T](value: T, option: str, is_off: bool, off_option: str) -> T | Literal[False]:
+    if is_off and value is not None:
+        raise typer.BadParameter(f"it contradicts {option}", param_hint=off_option)
+    return False if is_off else value
 
 
 class LaunchOptions(NamedTuple):
@@ -63,21 +123,9 @@ class LaunchOptions(NamedTuple):
             "--storage-shared", help="Allow a directory on a server that all nodes share."
         ),
     ] = False
-    archive: Annotated[
-        str | None,
-        typer.Option(
-            "--archive",
-            metavar="URL",
-            help="Continuously write the log and state to this directory for point-in-time "
-            "recovery. Must be a URL or a path that all nodes share.",
-        ),
-    ] = None
-    keep: Annotated[
-        float,
-        typer.Option(
-            "--keep", min=0.001, metavar="DAYS", help="The retention period of the archive."
-        ),
-    ] = 7.0
+    archive: Archive = None
+    no_archive: NoArchive = False
+    keep: Keep = None
     address: ClusterAddress = None
     timeout: Timeout = 120.0
     as_json: Json = False
@@ -98,18 +146,20 @@ class LaunchOptions(NamedTuple):
     quota: QuotaOption = None
     label_selector: LabelSelector = None
     encrypt_to: EncryptTo = None
+    no_encrypt: NoEncrypt = False
 
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments for `paxos_ray.launch`. Raises `typer.BadParameter`."""
+        archiving = ArchiveOptions(
+            self.archive, self.no_archive, self.keep, self.encrypt_to, self.no_encrypt
+        )
         return {
             "record": self.record,
             "quota_bytes": parse_size(self.quota),
             "label_selector": parse_selector(self.label_selector),
             "storage_sync": self.storage_sync,
             "storage_shared": self.storage_shared,
-            "archive": self.archive,
-            "encrypt_to": self.encrypt_to or None,
-            "keep": timedelta(days=self.keep),
+            **archiving.arguments(),
             "timeout_s": self.timeout,
             **_line_arguments(self.lines, self.ports),
         }

@@ -4,11 +4,11 @@ Only the node check requires Ray.
 """
 
 import contextlib
-import logging
 import uuid
 import warnings
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from typing import Literal
 
 from paxos_ray.client.times import read_time
 from paxos_ray.core.position import Position
@@ -35,11 +35,9 @@ from paxos_ray.storage.locations import (
 )
 from paxos_ray.storage.paths import PathName, check_lasting, is_same, is_url
 from paxos_ray.wire.errors import InvalidArgument, NotStored, ShortRetention, StorageError
-from paxos_ray.wire.settings import Settings
+from paxos_ray.wire.settings import KEEP_S, Settings
 from paxos_ray.wire.signing import root_of
 from paxos_ray.wire.urls import redact_url
-
-log = logging.getLogger("paxos_ray")
 
 START_TIMEOUT_S = 10.0
 """How long startup waits for an unresponsive store."""
@@ -67,9 +65,8 @@ def archived(url: PathName) -> tuple[ArchivedSpan, ...]:
 
     #### When a new span starts
 
-    A new span also starts after a launch without `archive`, and after a launch from an older copy
-    of the stored files. In the second case, the same position can occur twice. Passing it as `at`
-    to `restore` selects the later occurrence, so pass a time to select the earlier one.
+    A new span also starts after a launch with `archive=False`. If a position occurs in two spans,
+    passing it as `at` to `restore` selects the later one, so pass a time to select the earlier one.
 
     #### Missing files
 
@@ -84,12 +81,12 @@ def archived(url: PathName) -> tuple[ArchivedSpan, ...]:
     return spans
 
 
-def archive_of(archive: PathName | None) -> str | None:
+def archive_of(archive: PathName | Literal[False] | None) -> str | None:
     """Return the URL or absolute path of the archive to write.
 
     Warns if the archive would be deleted along with a container. Raises `InvalidArgument`.
     """
-    if archive is None:
+    if archive is None or archive is False:
         return None
     url = url_of(archive, "archive").rstrip("/")
     check_lasting(url, "archive")
@@ -103,6 +100,8 @@ def parse_retention(keep: object, has_archive: bool) -> float:
 
     Warns the caller of `launch` if a number may have been meant as days. Raises `InvalidArgument`.
     """
+    if keep is None:
+        return KEEP_S
     keep_s = seconds("keep", keep)
     if not 60 <= keep_s <= 1e10:
         raise InvalidArgument(
@@ -178,27 +177,24 @@ def reaching_store(has_files: bool) -> Iterator[None]:
         failure = StorageError(
             error.path,
             f"{error.why.rstrip('.')}. The island did not start, because its files might be older "
-            "than its archive. If you know that they are current, start without the archive: omit "
-            "archive (--archive) and any auto_restore. Archiving resumes when you pass it again",
+            "than its archive. If you know that they are current, start without the archive: pass "
+            "archive=False (--no-archive) and no auto_restore. Archiving resumes when you pass it "
+            "again",
         )
         failure.errno = error.errno
         raise failure from error.__cause__
 
 
-def _is_behind(url: str, plan: RestartPlan) -> bool:
-    """Return whether the archive has writes missing from these files. Raises `StorageError`."""
-    with reaching_store(has_files=True):
-        return is_outdated(url, history_of(plan), plan)
-
-
 def check_not_behind(url: str, plan: RestartPlan) -> None:
     """Raise `StorageError` if the archive has writes missing from the plan's files."""
-    if _is_behind(url, plan):
+    with reaching_store(has_files=True):
+        is_behind = is_outdated(url, history_of(plan), plan)
+    if is_behind:
         raise StorageError(
             url,
             "it has writes that the island's folder lacks, so the folder is an old copy, or "
-            "the island has continued elsewhere. To continue from the archive, use an empty folder "
-            "with from_backup or auto_restore. To continue from the folder, use another archive",
+            "the island has continued elsewhere. To continue from the archive, restore it into an "
+            "empty folder. To continue from the folder, use another archive",
         )
 
 
@@ -224,18 +220,6 @@ def _taken_over(url: str, island: str) -> StorageError:
     )
 
 
-def warn_if_behind(settings: Settings, plan: RestartPlan) -> None:
-    """Log a warning if `launch` is reverting to older files, which is allowed."""
-    if settings.archive is not None and plan.enough and _is_behind(settings.archive, plan):
-        log.warning(
-            "island %r is starting from files older than its archive, %s, and starts a new "
-            "span there. To get the missing writes back, restore the end of the previous span, "
-            "which `paxos-ray archive` lists",
-            settings.island,
-            redact_url(settings.archive),
-        )
-
-
 def warn_of_held_takeover(settings: Settings, stacklevel: int = 1) -> None:
     """Warn if a held copy is about to take over an archive that seems to be in use."""
     if settings.archive is None:
@@ -254,13 +238,18 @@ def warn_of_held_takeover(settings: Settings, stacklevel: int = 1) -> None:
 
 
 def check_archive(
-    settings: Settings, republic: str = "", source: PathName | None = None, on_nodes: bool = True
+    settings: Settings,
+    republic: str = "",
+    source: PathName | None = None,
+    on_nodes: bool = True,
+    are_keys_known: bool = True,
 ) -> None:
     """Raise `StorageError` if the archive is unusable or belongs to another island.
 
     Access is tested from this process and, if `on_nodes` is true, from the nodes. `republic` is
     this island's cluster ID. An island whose `source` is this archive may continue it, and any
-    restore may take over from interrupted restores.
+    restore may take over from interrupted restores. A restore that has yet to read its keys from
+    `source` passes False for `are_keys_known`, and calls this again once it has them.
     """
     url = settings.archive
     if url is None:
@@ -279,7 +268,8 @@ def check_archive(
                 f"that island with paxos_ray.{call}{shown!r}, archive={shown!r}), or use another "
                 "place",
             )
-    check_encryption(url, encrypts=bool(settings.encrypt_to))
+    if are_keys_known:
+        check_encryption(url, encrypts=bool(settings.encrypt_to))
     check_atomic_writes(url)
     test_file = f"{url}/{TEST_PREFIX}{uuid.uuid4().hex}"
     with reaching_store(has_files=bool(republic)):

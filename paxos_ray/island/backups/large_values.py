@@ -143,13 +143,13 @@ def stored_values(
     island: str,
     folder: str,
     values: Mapping[Content, Sequence[str]],
-    private_keys: PrivateKeys = NO_KEYS,
-    requires_all: bool = False,
+    private_keys: PrivateKeys,
+    accept_loss: bool,
 ) -> Iterator[Sendable]:
     """Read values from a backup's or archive's directory during a restore.
 
-    Issues a `ValuesMissing` warning for missing values. Raises `StorageError` if a value is
-    damaged, or if one is missing and `requires_all` is true.
+    Raises `StorageError` if a value is damaged or missing. With `accept_loss`, missing values cause
+    a `ValuesMissing` warning instead.
     """
     if not values:
         return
@@ -164,8 +164,12 @@ def stored_values(
             cause = f"cannot be located in {redact_url(folder)} (missing file: {key_files})"
         if index.has_locked_values:
             cause += " or need another private key"
-        if requires_all:
-            raise StorageError(folder, f"some large values {cause}: {format_keys(missing)}")
+        if not accept_loss:
+            raise StorageError(
+                folder,
+                f"some large values {cause}: {format_keys(missing)}. To restore the island without "
+                "them, pass accept_loss=True (--accept-loss)",
+            )
         text = f"island {island!r} is restored without large values that {cause}"
         warn_of_missing(text, missing, stacklevel=7)
     for content, keys in values.items():
@@ -176,7 +180,8 @@ def stored_values(
             raise StorageError(
                 folder + name,
                 f"the file is damaged. It contains the value of {format_keys(keys)}: replace it "
-                "with an intact copy, or delete it to restore the island without that value",
+                "with an intact copy. To restore the island without that value, delete it and pass "
+                "accept_loss=True (--accept-loss)",
             )
         yield value
 

@@ -102,11 +102,16 @@ def marked_unfinished(name: str, settings: Settings, shared: bool) -> Iterator[N
 
 
 def send_values(
-    name: str, first: Member, folder: str, hold: bool | None, private_keys: PrivateKeys
+    name: str,
+    first: Member,
+    folder: str,
+    hold: bool | None,
+    private_keys: PrivateKeys,
+    accept_loss: bool,
 ) -> list[Content]:
     """Send the large values in `folder` to the first citizen and return those sent.
 
-    See `restore` for `hold`. Raises `StorageError` or `TimedOut`.
+    See `launch` for `hold` and `accept_loss`. Raises `StorageError` or `TimedOut`.
     """
     sent = []
     try:
@@ -115,7 +120,7 @@ def send_values(
         lacking = {
             Content(*fields): own_keys for fields, own_keys in zip(contents, keys, strict=True)
         }
-        for value in stored_values(name, folder, lacking, private_keys):
+        for value in stored_values(name, folder, lacking, private_keys, accept_loss):
             for number, piece in enumerate(value.pieces()):
                 first.keep_piece(tuple(value.content), number, piece).get()
             sent.append(value.content)

@@ -4,6 +4,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from itertools import chain, takewhile
@@ -17,7 +18,6 @@ from paxos_ray.core.retirement import EPOCH, next_epoch
 from paxos_ray.island.backups.large_values import (
     FOLDER,
 )
-from paxos_ray.island.stored_launch import warn_if_unencrypted
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
 from paxos_ray.storage.archives.layout import LOG, folders
 from paxos_ray.storage.archives.search import (
@@ -32,7 +32,7 @@ from paxos_ray.storage.archives.search import (
 from paxos_ray.storage.archives.values import values_in
 from paxos_ray.storage.backups.backup_file import KIND, BackupFile
 from paxos_ray.storage.backups.container import Container
-from paxos_ray.storage.backups.encryption import NO_KEYS, KeyNeeded, PrivateKeys
+from paxos_ray.storage.backups.encryption import NO_KEYS, KeyNeeded, PrivateKeys, new_naming_key
 from paxos_ray.storage.locations import reading, reject_folder, url_of
 from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress
@@ -61,17 +61,19 @@ class SavedState(NamedTuple):
         initial: The first citizen's initial state.
         folder: The URL of the directory that contains the large values.
         content: The data to send instead while `initial.snapshot` is empty.
+        recipients: The public keys that the state is encrypted to.
     """
 
     initial: InitialState
     folder: str
     content: Iterable[bytes] = ()
-    was_encrypted: bool = False
+    recipients: tuple[str, ...] = ()
 
-    def warn_of_dropped_encryption(self, settings: Settings) -> None:
-        """Log a warning if the source is encrypted and the new island's backups will not be."""
-        if self.was_encrypted:
-            warn_if_unencrypted(settings, "is being restored from encrypted files")
+    def with_same_keys(self, settings: Settings) -> Settings:
+        """Return settings that encrypt to the keys that this state is encrypted to, if any."""
+        if not self.recipients:
+            return settings
+        return replace(settings, encrypt_to=self.recipients, naming_key=new_naming_key())
 
 
 @contextmanager
@@ -127,14 +129,14 @@ def saved_state(
             number = next_epoch([last, top.government]) + EPOCH  # there may have been elections
             return InitialState([], (), number, top, restoring=True, has_rows=file.has_rows)
 
-        top, was_encrypted = file.backup.position, bool(file.recipients)
+        top, recipients = file.backup.position, file.recipients
         if file.has_rows:
             top = max((entry.position for entry, _ in following()), default=top)
             batches = _in_batches(
                 takewhile(lambda each: each[0].position <= top, following()), report
             )
             with closing(_reported(file, "copied", report, underway_bytes or 0)) as parts:
-                yield SavedState(initial(top), values_folder, chain(parts, batches), was_encrypted)
+                yield SavedState(initial(top), values_folder, chain(parts, batches), recipients)
             return
 
         def with_entries() -> InitialState:
@@ -143,7 +145,7 @@ def saved_state(
             return state._replace(entries=tuple(entries), outcomes=outcomes or None)
 
         with closing(_reported(file, "read", report)) as parts:
-            yield SavedState(with_entries(), values_folder, parts, was_encrypted)
+            yield SavedState(with_entries(), values_folder, parts, recipients)
 
 
 @contextmanager

@@ -29,8 +29,8 @@ def check_encryption(url: str, encrypts: bool) -> None:
     if is_encrypted and not encrypts:
         raise StorageError(
             url,
-            "the archive is encrypted: pass its public key as encrypt_to (--encrypt-to) on every "
-            "start, or use another location for an unencrypted archive",
+            "the archive is encrypted: pass its public key as encrypt_to (--encrypt-to), or "
+            "use another location for an unencrypted archive",
         )
     if encrypts and is_encrypted is False:
         raise StorageError(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from paxos_ray import NotStored, attach, launch
+from paxos_ray import NameTaken, attach, launch
 from tests.support.backup_files import description_of, new_key
 
 pytestmark = pytest.mark.slow
@@ -72,8 +72,9 @@ def test_an_encrypted_archive_and_backup(
     key_file.write_text(key.private)
     ran = program("launch", name, "-n", 1, "--archive", archive, "--encrypt-to", key.public, *where)
     assert ran.code == 0, ran.err
-    with pytest.warns(NotStored, match="encrypts to other keys"):
-        island = launch(name, get_if_exists=True, encrypt_to=other_key.public)
+    with pytest.raises(NameTaken, match="encrypts to other keys"):
+        launch(name, get_if_exists=True, encrypt_to=other_key.public)
+    island = attach(name)
     island.large_map("files").put("logo", b"pixels")
     for options, recipient in ((), key), (("--encrypt-to", other_key.public), other_key):
         assert program("backup", name, tmp_path / "backup", *options, *where).code == 0
