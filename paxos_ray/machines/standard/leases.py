@@ -124,8 +124,8 @@ class LeasedObject(Standard):
         A holder whose session is still open may have outlived the restart. Its lease is shortened
         only if the session ends before the next renewal.
         """
-        for number in sorted(self._owned.of(NO_SESSION)):
-            if (expires := self.held[number][2]) is not None:
+        for number, (session, _, expires, *_) in list(self.held.items()):
+            if session == NO_SESSION and expires is not None:
                 self._end_lease(number, expires)
                 expires = max(stamp, expires - down_ms)
                 self._lease(number, expires)
