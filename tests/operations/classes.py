@@ -66,7 +66,7 @@ class Diary:
     def upgrades(self):
         return UPGRADES, self.migrations
 
-def migrate(diary):
+def migrate(diary, release={upgrades}):  # an unchanged migration would not run again
     diary.migrations += 1
 
 @paxos_ray.replicated
