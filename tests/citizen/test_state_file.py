@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxos_ray import StorageError
+from paxos_ray import StorageError, TimedOut
 from paxos_ray.citizen import changed_rows, incoming_copy, persistence, state_file, state_garbage
 from paxos_ray.citizen.endpoints import CitizenEndpoints
 from paxos_ray.citizen.persistence import Persistence
@@ -364,7 +364,7 @@ def test_a_checkpoint_that_is_outdated_halfway_does_not_stop_the_citizen(tmp_pat
 
 
 @pytest.mark.parametrize("has_room", [True, False])
-def test_a_backup_waits_for_an_erasure_and_its_donor_does_not(founder, caplog, has_room):
+def test_a_backup_waits_for_an_erasure_and_its_donor_does_not(founder, has_room):
     def erase():
         founder.add_keys(1)
         founder.replica._objects.messages.erased_at = founder.replica.applied
@@ -384,9 +384,15 @@ def test_a_backup_waits_for_an_erasure_and_its_donor_does_not(founder, caplog, h
         erase()  # the backup does not wait for later ones
         return answers[-1]
 
-    with ExitStack() as slow_disk:
+    outcome = nullcontext() if has_room else pytest.raises(StorageError, match="erased actors")
+    with outcome, ExitStack() as slow_disk:
         slow_disk.enter_context(disk.checkpoint_lock)
         await_erasures(ask)
     assert set(answers) - {None} == {(first.government, first.entry, has_room)}
     assert (disk.checkpoint >= first) == has_room
-    assert ("rows of erased actors" in caplog.text) != has_room
+
+
+def test_a_backup_fails_if_an_erasure_is_not_written_in_time(monkeypatch):
+    monkeypatch.setattr("paxos_ray.citizen.snapshots.erasures.STALL_S", 0)
+    with pytest.raises(TimedOut, match="erased actors"):
+        await_erasures(lambda _: (1, 7, True))

@@ -4,7 +4,6 @@ Otherwise the backup would copy those rows, followed by their removal. The reade
 because a citizen serves Ray calls one at a time.
 """
 
-import logging
 import time
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
@@ -13,9 +12,8 @@ from paxos_ray.citizen.snapshots.rows import STALL_S
 from paxos_ray.core.log import NOTHING
 from paxos_ray.core.position import Position
 from paxos_ray.retry import Deadline
+from paxos_ray.wire.errors import StorageError, TimedOut
 from paxos_ray.wire.requests import WriteErasure
-
-log = logging.getLogger("paxos_ray")
 
 _POLL_INTERVAL_S: Final = 0.05
 
@@ -32,18 +30,21 @@ class UnwrittenErasure(NamedTuple):
 
 
 def await_erasures(ask: Callable[[WriteErasure], tuple[Any, ...] | None]) -> None:
-    """Wait for existing erasures to be written, ignoring later ones. `ask` calls the donor."""
+    """Wait for existing erasures to be written, ignoring later ones. `ask` calls the donor.
+
+    Raises `StorageError` if the donor's disk is full, or `TimedOut`.
+    """
     deadline = Deadline(STALL_S)
     answer = ask(WriteErasure(awaited=NOTHING))
     while answer is not None:
         erasure = UnwrittenErasure(*answer)
-        if deadline.expired or not erasure.has_room:
-            why = "did not finish in time" if erasure.has_room else "ran out of disk space"
-            log.warning(
-                "the backup will contain rows of erased actors because a citizen's checkpoint "
-                "%s. A restore removes them. To get a backup without them, take another one later",
-                why,
+        if not erasure.has_room:
+            raise StorageError(
+                "the backup",
+                "it would contain the rows of erased actors, because a citizen has no disk space "
+                "for the checkpoint that removes them. Free up space on its node and try again",
             )
-            return
+        if deadline.expired:
+            raise TimedOut("the rows of erased actors are still being removed. Try again later")
         time.sleep(_POLL_INTERVAL_S)
         answer = ask(WriteErasure(awaited=Position(erasure.government, erasure.entry)))
