@@ -146,7 +146,8 @@ class _Deployer:
         with HomeClientScope(client):
             arguments = PassedArguments.of(self._wanted, code)
         migrations = self._wanted.migrations
-        if before is not None and (migrations.is_implied or not migrations.downgrade):
+        is_intended = self._plan is not None or (migrations.downgrade and not migrations.is_implied)
+        if before is not None and not is_intended:
             arguments.check(name, before.id, is_embedded=self._own_hosts is not None)
         variables = self._variables_of_hosts(before)
         # `.env` files are not deployed, so hosts on a cluster do not get their variables.
@@ -175,7 +176,8 @@ class _Deployer:
                 self._undo_scaling(before.summary)
             raise
         described = about(client, name, fresh=True)  # so that handles see the new methods
-        arguments.remember(described["id"])
+        if self._plan is None:  # the `deploy` command keeps no handle, and has its own check
+            arguments.remember(described["id"])
         return actors
 
     # -- describing the class -------------------------------------------------------------------
@@ -329,7 +331,7 @@ class _Deployer:
             groups = call_store(self._client, ALL_SUMMARIES, TIMEOUT_S)
             hosts.variables.assign(self._name, values, groups)
         # A test island's deployments do not list their variables.
-        if isinstance(hosts, ProgramHosts) or self._wanted.adopt_environment:
+        if isinstance(self._client.link.hosts, ProgramHosts) or self._wanted.adopt_environment:
             hosts.variables.require(self._name, {*required_variables_of(deployment), *values})
 
     def _offer_code(self, code: Code) -> None:

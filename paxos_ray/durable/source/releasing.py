@@ -71,8 +71,8 @@ class SourceRelease:
         bare = _without_metadata(files)
         if self._current is not None and bare != files:  # release 0.14 did not deploy metadata
             bare_code = describe_source(cls, args, kwargs, options, bare)
-            is_known = code["fingerprint"] in self._current["former"]
-            if not is_known and self._had_without_metadata(self._current, bare_code, bare):
+            is_former = code["fingerprint"] in self._current["former"]
+            if not is_former and self._had_without_metadata(self._current, bare_code, bare):
                 code = bare_code
                 files = bare
         has_pinned_runs = options.shared or any(map(is_pinned, functions_of(cls).values()))

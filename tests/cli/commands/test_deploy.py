@@ -116,8 +116,7 @@ def test_a_reverted_commit_needs_downgrade(deploy, shop, project):
 
 def test_a_release_that_is_overtaken_fails(deploy, shop, monkeypatch):
     def overtake(_):
-        cls = sys.modules["till.orders"].Order
-        shop.actors("orders", cls, source=True, args=[5], downgrade=True)
+        shop.actors("orders", sys.modules["till.orders"].Order, source=True, args=[5])
 
     deploy()
     monkeypatch.setattr(Release, "check", overtake)
