@@ -52,6 +52,7 @@ def running(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setattr(stored_islands, "names", lambda name: ["citizen/a"] * (name in islands))
     monkeypatch.setattr(stored_islands, "marker", lambda name: nullcontext())
     monkeypatch.setattr(stored_islands, "ENDING_S", 0.0)
+    monkeypatch.setattr(stored_islands, "call_ray", lambda *_: None)
     monkeypatch.setattr(stored_islands, "await_names_released", lambda *_: None)
     return islands
 
