@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 import traceback
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from enum import Enum, auto
 from multiprocessing.connection import Client
 from os import getpid
@@ -32,6 +32,9 @@ class Message(Enum):
     CANCEL = auto()  # cancel the asyncio task
     WATCH = auto()  # respond with BLOCKED once the command is waiting for the island
     BLOCKED = auto()
+    BLOCK_LOOP = auto()  # block the event loop until RESUME, and respond with BLOCKED
+    FILL_BACKLOG = auto()  # use up the client's capacity until RESUME, and respond with BLOCKED
+    RESUME = auto()
 
 
 class Outcome(NamedTuple):
@@ -62,6 +65,7 @@ class Agent:
         self._inbox = queue.SimpleQueue() if style == BLOCKING else asyncio.Queue()
         self._handles = {}
         self._received = self._answered = 0
+        self._delays = ExitStack()
         self.background = []
 
     def handle(self, use):
@@ -116,9 +120,31 @@ class Agent:
                 self._report_when_blocked()
             elif message is Message.CANCEL:
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
+            elif message is Message.BLOCK_LOOP:
+                self._block_loop()
+            elif message is Message.FILL_BACKLOG:
+                self._fill_backlog()
+            elif message is Message.RESUME:
+                self._delays.close()
             else:
                 self._received += 1
                 self._deliver(message)
+        self._delays.close()
+
+    def _block_loop(self):
+        def block():
+            self._send(Message.BLOCKED)
+            resumed.wait()
+
+        resumed = threading.Event()
+        self._delays.callback(resumed.set)
+        self._task.get_loop().call_soon_threadsafe(block)
+
+    def _fill_backlog(self):
+        flow_control = next(iter(self._handles.values())).client.flow_control
+        flow_control.force(flow_control.limit)
+        self._delays.callback(flow_control.leave, flow_control.limit, 1)
+        self._send(Message.BLOCKED)
 
     def _deliver(self, command):
         if self._task is None:

@@ -6,7 +6,7 @@ import socket
 import tempfile
 import threading
 import uuid
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from multiprocessing.connection import Connection
 
 import ray
@@ -78,6 +78,14 @@ class Caller:
         self.send(Message.WATCH)
         outcome = self.outcome()
         assert outcome is Message.BLOCKED, f"the call did not wait: {outcome}"
+
+    @contextmanager
+    def delayed(self, how):
+        """Block the caller's event loop or fill its backlog in a `with` block."""
+        self.send(how)
+        assert self.outcome() is Message.BLOCKED
+        yield
+        self.send(Message.RESUME)
 
     def leave(self):
         """Finish the innermost call that has returned, which releases what it holds."""

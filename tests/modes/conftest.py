@@ -4,8 +4,7 @@ from tests.modes.batches import batches_of, run_batch
 from tests.modes.faults import fault_of, required_cells
 from tests.modes.places import Sites
 from tests.modes.scene import KnownSymptom
-from tests.modes.table import applicable_cells, table
-from tests.modes.uses import all_usages
+from tests.modes.table import late_table, table, whole_table
 from tests.remote_clients.conftest import without_leftover_test_islands  # noqa: F401
 
 
@@ -19,7 +18,7 @@ def pytest_generate_tests(metafunc):
     """Give a test that is marked `ray` the cells that need Ray, and any other test the rest."""
     if "cell" in metafunc.fixturenames:
         is_whole = metafunc.config.getoption("--every-cell", False)
-        cells = [*(applicable_cells(all_usages()) if is_whole else table()), *required_cells()]
+        cells = [*(whole_table() if is_whole else table() + late_table()), *required_cells()]
         has_ray = metafunc.definition.get_closest_marker("ray") is not None
         batches = batches_of(
             cell for cell in dict.fromkeys(cells) if cell.place.needs_ray == has_ray

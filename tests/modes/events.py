@@ -11,8 +11,10 @@ from enum import Enum
 from paxos_ray import IslandFull, NoQuorum, ProcessForked, TimedOut
 from paxos_ray.wire.settings import SESSION_MS
 from tests.modes import commands
+from tests.modes.agent import Message
 from tests.modes.places import EMBEDDING_PROGRAM, STEP, TEST_ISLAND
 from tests.modes.styles import BLOCKING
+from tests.support.soon import until
 
 SHORT_TIMEOUT_S = 0.2
 
@@ -257,10 +259,37 @@ def freeze_the_island(scene):
     held.leave()
 
 
+def block_the_loop(scene):
+    yield from _be_late(scene, Message.BLOCK_LOOP)
+
+
+def fill_the_backlog(scene):
+    yield from _be_late(scene, Message.FILL_BACKLOG)
+
+
+def _be_late(scene, how):
+    """The caller is granted what it waits for while it cannot react, and loses nothing."""
+    held, target = scene.enter(), scene.new_target()
+    target.start_waiting()
+    with scene.caller.delayed(how):
+        target.allow()
+        until(lambda: not target.use.waiters(target.handle))
+        yield Act.CATCH_UP
+        if target.use.is_kept and scene.place is not TEST_ISLAND:  # where time stands still
+            held.expect_renewal()
+            target.expect_renewal()
+    target.accept(target.outcome())
+    target.leave()
+    held.leave()
+
+
 TIMEOUT, CANCELLATION, FORK, EXIT, KILL, RESTART, FULL, FROZEN = EVENTS = (
     *("timeout", "cancellation", "fork", "exit"),
     *("kill", "restart", "full", "frozen"),
 )
+
+BLOCKED, BACKLOG = DELAYS = "blocked", "backlog"
+"""The events that make a caller late. They concern only the usages in `uses.timed_usages`."""
 
 
 def scenario_for(usage, place, event):
@@ -274,4 +303,6 @@ def scenario_for(usage, place, event):
         RESTART: restart_the_program if place is EMBEDDING_PROGRAM else restart_the_island,
         FULL: fill_the_island,
         FROZEN: freeze_the_island,
+        BLOCKED: block_the_loop,
+        BACKLOG: fill_the_backlog,
     }[event]

@@ -13,7 +13,7 @@ from tests.modes.events import CANCELLATION, FROZEN, FULL, KILL, RESTART, Act, e
 from tests.modes.places import EMBEDDING_PROGRAM, FOLDER_CLIENT, GATEWAY_TASK, STEP, TEST_ISLAND
 from tests.modes.styles import BLOCKING, COROUTINE
 from tests.modes.table import Cell
-from tests.modes.uses import LimiterNewKey, Usage, all_usages
+from tests.modes.uses import LimiterNewKey, Usage, all_usages, timed_usages
 
 REFILL_PERIOD_S = 15
 """Much longer than a program needs to stop and start, during which log time passes."""
@@ -53,7 +53,7 @@ def outage_timeout(scene):
 
 
 def required_cells():
-    usages = {str(usage): usage for usage in all_usages()}
+    usages = {str(usage): usage for usage in all_usages() + timed_usages()}
     lock, limiter = usages["lock.acquire"], usages["rate_limiter.acquire"]
     new_key = Usage("rate_limiter", "acquire_new_key", LimiterNewKey)
     keyed_waits = [each for each in all_usages() if each.traits.can_wait and each.traits.takes_key]
@@ -62,6 +62,9 @@ def required_cells():
         *(Cell(usage, STEP, BLOCKING, KILL) for usage in keyed_waits),
         Cell(lock, GATEWAY_TASK, BLOCKING, CANCELLATION),
         Cell(limiter, EMBEDDING_PROGRAM, BLOCKING, RESTART, refill),
+        Cell(usages["lock.held_kept"], EMBEDDING_PROGRAM, BLOCKING, KILL),
+        Cell(usages["election.leading_kept"], FOLDER_CLIENT, BLOCKING, RESTART),
+        Cell(usages["queue.taking_kept"], FOLDER_CLIENT, COROUTINE, CANCELLATION),
         Cell(new_key, TEST_ISLAND, COROUTINE, FULL),
         Cell(usages["counter.increment"], FOLDER_CLIENT, BLOCKING, FROZEN, outage_timeout),
     ]

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from tests.modes import commands
 from tests.modes.uses import Request
-from tests.support.soon import SOON_S, attempts
+from tests.support.soon import SOON_S, attempts, until
 
 FAULT_PATIENCE_S = 5.0
 """How long to wait for something that a known fault prevents."""
@@ -111,6 +111,12 @@ class Target:
         if self.use.is_held:
             self.effects = 0
         self.expect(within_s=within_s)
+
+    def expect_renewal(self):
+        """Wait until the caller's kept lease is extended."""
+        (before,) = self.use.leases(self.handle)
+        until(lambda: self.use.leases(self.handle) != [before])
+        assert self.use.effects(self.handle) == 1
 
     def expect_abandoned(self, is_withdrawn):
         """Check a call that its caller has stopped waiting for, and that the object still works."""

@@ -4,6 +4,8 @@ A cell is a usage, a place, a style and an event. The chosen cells form a coveri
 contain every pair of values that any applicable cell does, and every such triple of a place, a
 style and an event. Each usage's cells depend only on its name and traits, so a new object replaces
 only some of the few cells that complete the triples.
+
+The events that make a caller late form a smaller table, with the usages that have deadlines.
 """
 
 from collections import Counter
@@ -14,10 +16,22 @@ from itertools import combinations, product
 from typing import NamedTuple
 
 from tests.modes import events
-from tests.modes.events import CANCELLATION, EVENTS, EXIT, FORK, FROZEN, KILL, RESTART, TIMEOUT
+from tests.modes.events import (
+    BACKLOG,
+    BLOCKED,
+    CANCELLATION,
+    DELAYS,
+    EVENTS,
+    EXIT,
+    FORK,
+    FROZEN,
+    KILL,
+    RESTART,
+    TIMEOUT,
+)
 from tests.modes.places import EMBEDDING_PROGRAM, PLACES, STEP, TEST_ISLAND, Place
 from tests.modes.styles import BLOCKING, STYLES
-from tests.modes.uses import Usage, all_usages
+from tests.modes.uses import Usage, all_usages, timed_usages
 
 
 class Cell(NamedTuple):
@@ -57,6 +71,12 @@ EXCLUSIONS = {
     "the caller is not the main thread, and Python cannot interrupt any other": lambda cell: (
         cell.place in (STEP, TEST_ISLAND) and (cell.style, cell.event) == (BLOCKING, CANCELLATION)
     ),
+    "a blocking caller has no event loop": lambda cell: (
+        (cell.style, cell.event) == (BLOCKING, BLOCKED)
+    ),
+    "a host's calls never wait for capacity": lambda cell: (
+        cell.place is STEP and cell.event == BACKLOG
+    ),
 }
 """The reasons why a cell does not apply, each with its condition."""
 
@@ -66,12 +86,12 @@ def exclusion_of(cell):
     return next((reason for reason, excludes in EXCLUSIONS.items() if excludes(cell)), None)
 
 
-def every_cell(usages):
-    return [Cell(*values) for values in product(usages, PLACES, STYLES, EVENTS)]
+def every_cell(usages, events=EVENTS):
+    return [Cell(*values) for values in product(usages, PLACES, STYLES, events)]
 
 
-def applicable_cells(usages):
-    return [cell for cell in every_cell(usages) if exclusion_of(cell) is None]
+def applicable_cells(usages, events=EVENTS):
+    return [cell for cell in every_cell(usages, events) if exclusion_of(cell) is None]
 
 
 def cells_of(usage):
@@ -87,6 +107,25 @@ def covering_cells(usages):
 @cache
 def table():
     return covering_cells(all_usages())
+
+
+@cache
+def late_table():
+    """Return cells that pair each delay with every timed usage, place and style."""
+
+    def pairs_with_event(cell):
+        *others, event = cell.values
+        return {(other, event) for other in others}
+
+    return _cover(applicable_cells(timed_usages(), DELAYS), pairs_with_event, chosen=[])
+
+
+def whole_table():
+    """Return every cell that applies."""
+    return [
+        *applicable_cells(all_usages()),
+        *applicable_cells(timed_usages(), EVENTS + DELAYS),
+    ]
 
 
 def pairs_in(cell):

@@ -10,6 +10,7 @@ from paxos_ray import handles, machines
 from paxos_ray.handles.standard import ChangeMethod, StandardObject
 from tests.modes import scripts
 from tests.modes.declarations import handle_classes, kind_of, methods_of
+from tests.modes.events import DELAYS
 from tests.modes.faults import KNOWN_FAULTS, fault_of, required_cells
 from tests.modes.islands import ROOT
 from tests.modes.table import (
@@ -18,10 +19,11 @@ from tests.modes.table import (
     covering_cells,
     every_cell,
     exclusion_of,
+    late_table,
     pairs_in,
     table,
 )
-from tests.modes.uses import all_usages, usages_of
+from tests.modes.uses import all_usages, timed_usages, usages_of
 
 EXCLUDED_PAIRS = {
     *(("test_island", event) for event in ("fork", "exit", "kill", "restart")),
@@ -50,9 +52,10 @@ def test_every_object_has_cells():
 
 
 def test_only_applicable_cells_run_and_every_reason_is_used():
-    cells = [*table(), *required_cells()]
+    cells = [*table(), *late_table(), *required_cells()]
     assert {exclusion_of(cell) for cell in cells} == {None}
-    assert {exclusion_of(cell) for cell in every_cell(all_usages())} == {None, *EXCLUSIONS}
+    candidates = every_cell(all_usages()) + every_cell(timed_usages(), DELAYS)
+    assert {exclusion_of(cell) for cell in candidates} == {None, *EXCLUSIONS}
     assert {fault_of(cell) for cell in required_cells()} >= set(KNOWN_FAULTS)
 
 

@@ -23,6 +23,9 @@ from tests.support.soon import SOON_S
 
 DAY_S = 86_400
 
+LEASE_MS = 10_000
+"""The length of kept leases, which is well below `events.PROMPT_S`."""
+
 
 class Request(NamedTuple):
     """The options of one call. `number` counts the calls that have taken effect before it."""
@@ -51,6 +54,8 @@ class Use:
     """Whether the call takes a `timeout_s` in a coroutine too."""
     has_waiters = False
     """Whether `waiters` counts the call while it waits."""
+    is_kept = False
+    """Whether the call takes a lease that is kept alive."""
 
     def __init__(self, name):
         self.name = name
@@ -136,15 +141,23 @@ class Grant(Use):
     release = "release"
     blocks = ("held", "leading", "taking")
 
-    def __init__(self, name, wait):
+    def __init__(self, name, wait, is_kept=False):
         super().__init__(name)
         self._wait = wait
+        self.is_kept = is_kept
+
+    def leases(self, handle):
+        """Return a row for each grant, which includes when its lease ends."""
+        return handle.holders()
 
     async def call(self, style, handle, request, body):
+        options = {"timeout_s": request.timeout_s}
+        if self.is_kept:
+            options |= {"lease_ms": LEASE_MS, "keep_alive": True}
         if self._wait in self.blocks:
-            await style.within(getattr(handle, self._wait)(timeout_s=request.timeout_s), body)
+            await style.within(getattr(handle, self._wait)(**options), body)
         else:
-            grant = await style.wait(handle, self._wait, timeout_s=request.timeout_s)
+            grant = await style.wait(handle, self._wait, **options)
             await body(grant)
             await style.call(getattr(handle, self.release), grant)
 
@@ -196,6 +209,9 @@ class ElectionGrant(LockGrant):
     def waiters(self, handle):
         return len(handle.candidates())
 
+    def leases(self, handle):
+        return [handle.leader()]
+
 
 class QueueUse(Use):
     def open(self, island):
@@ -214,6 +230,9 @@ class QueueGrant(QueueUse, Grant):
 
     def effects(self, handle):
         return handle.taken()
+
+    def leases(self, handle):
+        return handle.deliveries()
 
     def check(self, handle, number, result):
         assert result.value == "job"
@@ -496,3 +515,15 @@ def usages_of(handle_class):
 def all_usages():
     objects = [usage for each in handle_classes() for usage in usages_of(each)]
     return [*objects, Usage("actor", "call", ActorCall), Usage("workflow", "run", WorkflowRun)]
+
+
+@cache
+def timed_usages():
+    """Return the usages that must meet a deadline: kept leases, and waits that need a claim."""
+
+    def usage(name, suffix="", **options):
+        return Usage(*f"{name}{suffix}".split("."), partial(_WAITS[name], **options))
+
+    kept = "lock.held", "semaphore.acquire", "election.leading", "queue.taking"
+    claimed = "queue.take", "rate_limiter.acquire"
+    return [*(usage(name, "_kept", is_kept=True) for name in kept), *map(usage, claimed)]
