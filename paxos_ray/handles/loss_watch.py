@@ -3,11 +3,13 @@
 import asyncio
 import inspect
 import logging
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import CancelledError
 from contextlib import closing, suppress
 from contextvars import Context
+from functools import partial
 from typing import Any
 
 from paxos_ray.client.encodable import PLACEHOLDER
@@ -44,6 +46,11 @@ _PROBE_TIMEOUT_S = 1.0
 
 def check_callback(on_lost: OnLost) -> None:
     """Raise `InvalidArgument` now for a callback that would fail when it is needed."""
+    if (on_lost.func if isinstance(on_lost, partial) else on_lost) is sys.exit:
+        raise InvalidArgument(
+            "on_lost runs in its own thread, where sys.exit cannot stop the program: pass the "
+            "`set` of an event that the program checks"
+        )
     try:
         with suppress(ValueError):  # some built-in functions have no signature
             signature_of(on_lost).bind()

@@ -210,8 +210,15 @@ def test_a_plain_callback_wakes_the_holder_s_idle_loop(island, callback):
     assert asyncio.run(lead())
 
 
+@pytest.mark.parametrize("callback", [sys.exit, partial(sys.exit, 1)])
+def test_sys_exit_is_rejected_as_a_callback(island, callback):
+    with pytest.raises(paxos_ray.InvalidArgument, match="cannot stop the program"):
+        island.lock("x").acquire(on_lost=callback)
+    assert island.lock("x").holder() is None
+
+
 def test_a_callback_that_exits_gets_a_warning(island, caplog):
-    island.lock("x").acquire(on_lost=sys.exit)
+    island.lock("x").acquire(on_lost=lambda: sys.exit())
     island.end_session()
     until(lambda: "called sys.exit, which ended only the callback's thread" in caplog.text)
 

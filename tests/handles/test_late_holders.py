@@ -157,6 +157,16 @@ def test_a_waiter_that_times_out_is_not_granted_later(embedded):
     until(lambda: not lock.client.subscriptions.active)
 
 
+def test_a_singleton_renews_its_lock_behind_a_full_backlog(embedded, monkeypatch):
+    singleton = pytest.importorskip("paxos_ray.island.singleton")
+    monkeypatch.setattr(singleton.faulthandler, "dump_traceback_later", lambda *_, **__: None)
+    lock = embedded.lock("x")
+    token = lock.acquire()
+    with full_backlog(lock.client):
+        singleton._renew(lock, token, SESSION_MS)
+    assert lock.holder()[2] is not None
+
+
 def test_a_plain_lease_expires_while_its_coroutine_is_blocked(embedded):
     lock = embedded.lock("x")
 
