@@ -78,6 +78,9 @@ UNSEEN = {
     r"`paxos_ray\.LargeMap\.idempotency_key(\.attach_to_standard` is gone|` is unpacked)": (
         "only handles used it, and the reference never had it"
     ),
+    r"`paxos_ray\.machines\.\w+\.owned\.of` is gone": (
+        "only queues and rate limiters called it, and the reference never had it"
+    ),
     r"`paxos_ray\.machines\.(Election|Lock|Semaphore)\.load_single` is gone": (
         "only `load` of the same class called it"
     ),
