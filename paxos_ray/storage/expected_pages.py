@@ -152,7 +152,7 @@ class ExpectedPages:
 
     @contextmanager
     def rewriting(self, db: apsw.Connection) -> Iterator[None]:
-        """Like `commit`, for a block that rewrites the whole file and commits on its own."""
+        """Check all pages, and then record those that the block rewrites and commits."""
         self._check(range(len(self._sums)))
         with self.commit_lock:
             yield

@@ -105,7 +105,7 @@ def pages_in(wal: Path) -> Iterator[tuple[int, bytes]]:
 
 
 def frames_in(wal: Path, first: int = 0) -> Iterator[tuple[int, bytes]]:
-    """Like `pages_in`, but start at frame `first`, and yield index -1 for a blank frame."""
+    """Yield the index (-1 if blank) and content of the pages in a log, from frame `first` on."""
     with wal.open("rb", _READ_BYTES) as file:  # SQLite holds no locks on this file
         page_bytes = min(int.from_bytes(file.read(_HEADER_BYTES)[8:12]), _MAX_PAGE_BYTES)
         frame_bytes = FRAME_HEADER_BYTES + page_bytes
