@@ -209,7 +209,7 @@ def test_a_class_with_text_needs_no_redeployment(programs):
     """) == (4, 2, (0, [2], ["tea"]))
     unchanged = """
         island.deploy("stock", Shop), island.get("stock", Shop)
-        island.upgrade("stock", Shop, migrate).read()[0]
+        island.upgrade("stock", Shop, lambda shop: 1 / 0).read()[0]
     """
     assert programs.later(unchanged) == 0
     changed = 'island.upgrade("stock", Shop, migrate).read()[0], island.get("stock").add("c")'
