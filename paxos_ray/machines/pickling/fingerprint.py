@@ -157,7 +157,7 @@ class CodeReader(StructureReader):
 
 
 class _WrapperReader(CodeReader):
-    """Also collects the content of wrappers, for the suffix."""
+    """Reads a class and collects the content of its wrappers, for the suffix."""
 
     def __init__(self) -> None:
         super().__init__(cyclic=True, deep=True)
