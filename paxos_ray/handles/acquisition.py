@@ -6,6 +6,7 @@ from typing import Any, ClassVar, Literal, NamedTuple, Self
 
 from paxos_ray import real_time
 from paxos_ray.client.client import Client
+from paxos_ray.client.lending import lent_variables
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.client.streams.event_buffer import Change
@@ -301,7 +302,8 @@ def _start_holding(
 
 def acquire[T](spec: RequestSpec[T]) -> Steps[T]:
     """Make a request, wait for the grant and return its value. See `obtain`."""
-    context = current_context.get()
+    lent = lent_variables(spec.handle.client)
+    context = current_context.get() if lent is None else lent.get(current_context)
     answer, payload = yield from obtain(spec)
     if isinstance(context, HandleContext):
         if (grant := Grant.find(spec.handle.client, _id_of(spec, answer[1]))) is not None:

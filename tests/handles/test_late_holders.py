@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 
@@ -218,6 +219,11 @@ class Worker:
     async def step(self, *arguments):
         await step(take, *arguments)
 
+    def take_in_thread(self):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(context().island.lock("x").acquire, on_lost=lost.set, **KEPT).result()
+        raise ConnectionError
+
     def take_permits(self):
         for _ in range(3):
             context().island.semaphore("x", 3).acquire(lease_ms=5_000, keep_alive=True)
@@ -240,6 +246,15 @@ def test_what_a_failed_method_or_step_holds_expires(island, kind, place, options
     assert is_held(handle, 1), "work that it started may still be running"
     island.advance(1)
     assert not is_held(handle, 1)
+
+
+def test_what_a_failed_methods_thread_acquired_expires(island):
+    lost.clear()
+    with pytest.raises(ConnectionError):
+        island.actors("workers", Worker)["a"].take_in_thread()
+    assert lost.wait(SOON_S)
+    island.advance(5_000)
+    assert island.lock("x").holder() is None
 
 
 def test_all_permits_of_a_failed_method_expire(island):
