@@ -41,6 +41,7 @@ from paxos_ray.durable.deploy.env_files import Variables
 from paxos_ray.durable.deploy.settings import checked_settings
 from paxos_ray.durable.deploy.stored_secrets import (
     are_stored,
+    refuse_credentials,
     refuse_secret_arguments,
     secret_error,
     secrets_in,
@@ -276,6 +277,7 @@ def successor(
             refuse_secret_arguments(wanted.args, wanted.kwargs, stored)
             if source_of(code) is None:
                 refuse_early_variables(wanted.cls, wanted.variable_values)
+            refuse_credentials(code, wanted.variable_values, None if is_comparable else current)
         new = deployment.successor(
             current, wanted.cls, code, settings, wanted.migrations, failed_migrations
         )

@@ -1,5 +1,6 @@
-"""Finds the pydantic secrets that a deployment's pickles would store in plain text."""
+"""Finds the secrets that a deployment's pickles would store in plain text."""
 
+import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -20,6 +21,35 @@ from paxos_ray.machines.pickling.user_modules import is_user_module
 
 _CODE: Final = (type, FunctionType, ModuleType)
 _STORED: Final = "has a secret, which the island's files and backups would contain in plain text"
+_CREDENTIAL: Final = re.compile(
+    r"\w*(key|token|secret|password|passphrase)=.{12}|\w*=.*://[^\s/]*:[^\s/]+@", re.IGNORECASE
+)
+"""Matches an assignment of a credential. A shorter one could appear in a pickle by chance."""
+
+
+def refuse_credentials(code: Code, variables: Mapping[str, str], earlier: Code | None) -> None:
+    """Raise if the code or its arguments contain a credential from an env file.
+
+    One that the `earlier` code already contains is allowed.
+    """
+    for name, text in variables.items():
+        value = text.encode(errors="surrogatepass")
+        if not _CREDENTIAL.match(f"{name}={text}") or not _contains(code, value):
+            continue
+        if earlier is not None and _contains(earlier, value):
+            continue
+        problem = f"the value of the env file's variable {name}, which the island would store"
+        if value in code["arguments"]:
+            raise InvalidArguments(f"the arguments contain {problem}. Read it in a method")
+        raise InvalidClass(
+            f"a global, class attribute or default of the code contains {problem}. Read it in a "
+            "method, or deploy with source=True"
+        )
+
+
+def _contains(code: Code, value: bytes) -> bool:
+    others = (each for _, _, each in code["companions"] + code["related"])
+    return any(value in each for each in (code["arguments"], code["code"], *others))
 
 
 def refuse_secret_arguments(
