@@ -2,6 +2,7 @@
 
 import shutil
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from random import Random
 
@@ -228,6 +229,35 @@ def test_a_read_that_overlaps_a_commit_is_not_refused(checkpointed):
             return db.execute("SELECT value FROM row WHERE key = ?", (key_of(297),)).fetchall()
 
     assert state.file._read(read) == [(b"later",)]
+
+
+def test_a_reader_that_connects_during_a_commit_is_not_refused(checkpointed, monkeypatch):
+    state = checkpointed()
+    expected, is_waiting = state.file.expected, threading.Event()
+    add, lock = expected._add, expected.commit_lock
+
+    class Lock:
+        def __enter__(self):
+            if lock.locked():
+                is_waiting.set()
+            lock.acquire()
+
+        def __exit__(self, *_):
+            lock.release()
+
+    def add_late(*arguments):
+        reads.append(pool.submit(state.file.get, [key_of(297)]))
+        reads[0].add_done_callback(lambda _: is_waiting.set())
+        is_waiting.wait()
+        add(*arguments)
+
+    state.file._close_idle()
+    monkeypatch.setattr(expected, "commit_lock", Lock())
+    monkeypatch.setattr(expected, "_add", add_late)
+    with ThreadPoolExecutor(1) as pool:
+        reads = []
+        state.write((297,), b"later")
+    assert reads[0].result() == {key_of(297): b"later"}
 
 
 @pytest.mark.parametrize("voters", ["a", "abc"])
