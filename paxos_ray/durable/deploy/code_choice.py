@@ -151,8 +151,8 @@ class CodeChoice(NamedTuple):
         loadable pickle, and arguments and results are pickled with their classes.
         """
         # Code that was deployed with its secrets keeps them, or it would count as changed.
-        for omits_secrets in False, True:
-            values = LocalValues(self.cls, omits_secrets)
+        with_secrets, without_secrets = LocalValues(self.cls, False), LocalValues(self.cls, True)
+        for values in with_secrets, without_secrets:
             with suppress(deployment.CannotPickle), leaving_out(values):
                 code = self._pickled()
                 break
@@ -161,6 +161,9 @@ class CodeChoice(NamedTuple):
         if may_use_source and (values.unnamed or _has_unpicklable_records(self.cls)):
             return None
         has_pinned_runs = any(map(is_pinned, deployment.functions_of(self.cls).values()))
+        if warns and has_pinned_runs and values.unnamed and not with_secrets.unnamed:
+            # The stored class would not load, so the next edit would pause the open runs.
+            raise stored_secrets.secret_error(stored_secrets.pickled_classes(self.cls, code))
         if warns and has_pinned_runs and values.unnamed:
             self._warn_of_pinned_runs(values.unnamed)
         return {**code, "parts": {**code["parts"], LOCAL_VALUES_PART: ""}}

@@ -112,6 +112,22 @@ import paxos_ray
     assert not is_stored(tmp_path)
 
 
+def test_a_secret_that_a_pinned_run_could_not_find_again_is_rejected(embed, program):
+    rest = """
+    key = SecretStr("hunter2")
+
+    @paxos_ray.workflow(pinned=True)
+    async def sell(self):
+        pass
+
+import paxos_ray
+"""
+    island = embed()
+    with pytest.raises(InvalidClass, match=r"`Shop\.key`"):
+        island.actors("shops", program(HEAD + rest).Shop)
+    assert not island.objects()
+
+
 @pytest.mark.parametrize("rest", [ASK, ASK + CLIENT], ids=["alone", "with a client"])
 def test_an_embedded_island_keeps_the_code_that_it_has(embed, program, tmp_path, rest):
     deploy_unchecked(embed(), program(HEAD + rest).Shop)
