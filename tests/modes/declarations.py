@@ -1,6 +1,7 @@
 """Reads the methods of standard objects from their declarations, and generates arguments."""
 
 import inspect
+from annotationlib import Format
 from functools import cache
 from typing import NamedTuple, get_type_hints
 
@@ -131,8 +132,8 @@ def waits_of(handle_class):
     waits = [name for name in attributes if f"{name}_async" in attributes]
     for name, function in attributes.items():
         if inspect.isfunction(function):
-            returns = str(inspect.signature(function).return_annotation)
-            waits += [name] if returns.startswith(Holding.__name__) else []
+            signature = inspect.signature(function, annotation_format=Format.STRING)
+            waits += [name] if str(signature.return_annotation).startswith(Holding.__name__) else []
     return waits
 
 
