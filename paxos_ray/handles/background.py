@@ -33,6 +33,14 @@ def in_background(work: Coroutine[Any, Any, object]) -> None:
     task.add_done_callback(running_tasks.discard)
 
 
+def callers_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the running event loop. If it is closed, a waiting caller never resumes."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
 def write_first(client: Client, operation: Operation) -> Response[Any]:
     """Send a call about a grant from the client's loop, ahead of flow control and unsent writes."""
     response: Response[Any] = Response(weigh(operation))

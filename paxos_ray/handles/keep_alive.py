@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.response import Response
-from paxos_ray.handles.background import await_answer, read_now, write_first
+from paxos_ray.handles.background import await_answer, callers_loop, read_now, write_first
 from paxos_ray.handles.grants import SESSION_ENDED, UNEXPLAINED, Grant, GrantId
 from paxos_ray.handles.standard import StandardCall
 from paxos_ray.handles.steps import Steps, answer_to, ask
@@ -56,6 +56,7 @@ class KeptLease:
         self._granted_word = granted_word
         self._renewed: Grant | None = None  # set by the first renewal
         self._is_over = False
+        self._waiting_loop = callers_loop()  # None once the caller has the grant
         self._news: Response[None] = Response()  # completed and replaced at each change
         if self._client.link.has_real_time:
             shared_loop().call_soon_threadsafe(self._start, request, context=Context())
@@ -74,6 +75,7 @@ class KeptLease:
             if self._is_over:
                 raise self._client.closed_by or self._lost_error(handle, id)
             if grant is not None and grant.is_tracked and grant.lease.left_s(1.0) > 0:
+                self._waiting_loop = None
                 return grant
             yield from answer_to(news)
 
@@ -146,6 +148,10 @@ class KeptLease:
         """Renew until the grant is released or lost, however long an outage takes."""
         assert grant.kept_ms is not None
         while grant.is_tracked and not self._client.closed:
+            loop = self._waiting_loop
+            # The caller may have received the grant and closed its loop since the line above.
+            if loop is not None and loop.is_closed() and self._waiting_loop is not None:
+                return
             try:
                 await self._write(grant.id.call("keep_alive", grant.kept_ms))
             except MachineError:  # the name may now belong to another kind of object

@@ -20,7 +20,7 @@ from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
 from paxos_ray.client.session import ClientSession
-from paxos_ray.handles.background import await_answer
+from paxos_ray.handles.background import await_answer, callers_loop
 from paxos_ray.handles.steps import Steps, answer_to
 from paxos_ray.handles.watch import Watch
 from paxos_ray.machines.errors import MachineError
@@ -89,6 +89,8 @@ class Claim:
         self._is_over = False  # whether the island is known to have ended the request
         self._news: Response[None] = Response()  # completed and replaced at each change
         self._task: asyncio.Task[None] | None = None
+        self._callers_loop = callers_loop()
+        self._is_settled = False  # whether the grant was reported or discarded
 
     # -- in the caller ------------------------------------------------------------------------
 
@@ -178,6 +180,8 @@ class Claim:
         elif self._ticket is None or not await self._await_offer():
             return
         while self._is_open():
+            if self._callers_loop is not None and self._callers_loop.is_closed():
+                _call_soon(self._discard)  # after the report, if the caller has its grant
             renew_at = self._sent_at + _RENEW_AFTER * self._claim_s
             if self._receipt is not None and real_time.monotonic() < renew_at:
                 await asyncio.sleep(renew_at - real_time.monotonic())
@@ -227,10 +231,12 @@ class Claim:
         self._send("report", self._ticket, response=response)
 
     def _discard(self) -> None:
-        self._stop()
-        spawn(self._withdraw(self._cancel()))  # the cancellation precedes the caller's next call
+        if not self._is_settled:
+            self._stop()
+            spawn(self._withdraw(self._cancel()))  # it precedes the caller's next call
 
     def _stop(self) -> None:
+        self._is_settled = True
         _unreceived.discard(self)
         if self._task is not None:
             self._task.cancel()

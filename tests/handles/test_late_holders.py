@@ -276,3 +276,16 @@ def test_only_a_failure_stops_the_renewals(embedded, fails):
         first = lock.holder()[2]
         until(lambda: lock.holder()[2] > first + LEASE_MS / 4)
     assert lost.is_set() == fails
+
+
+# -- a caller that can never resume, and a release behind a backlog -------------------------------
+
+
+def test_a_lease_expires_if_its_waiters_event_loop_was_closed(embedded):
+    lock, loop = embedded.lock("x"), asyncio.new_event_loop()
+    waiting = loop.create_task(lock.acquire_async(lease_ms=500, keep_alive=True))
+    waiting._log_destroy_pending = False
+    loop.call_soon(loop.stop)
+    loop.run_forever()
+    loop.close()
+    assert lock.acquire(timeout_s=SOON_S) == 2

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from paxos_ray import embed
+from paxos_ray import TimedOut, embed
 from paxos_ray.client.event_loop import shared_loop
 from paxos_ray.client.response import Response
 from paxos_ray.handles import acquisition, rate_claims
@@ -213,3 +213,16 @@ def test_a_caller_that_is_cancelled_after_its_claim_uses_no_quota(island):
 
     asyncio.run(scenario())
     until(lambda: limiter.usage() == [])
+
+
+def test_a_grant_is_returned_once_if_its_callers_event_loop_was_closed(island, short_claims):
+    limiter, loop = island.rate_limiter("x", 1, period_s=HOUR_S), asyncio.new_event_loop()
+    work = limiter.acquire_async()
+    loop.create_task(work)._log_destroy_pending = False
+    loop.call_soon(loop.stop)
+    loop.run_forever()
+    loop.close()
+    limiter.acquire(timeout_s=SOON_S)
+    work.close()  # as the garbage collector would
+    with pytest.raises(TimedOut):
+        limiter.acquire(timeout_s=0.5)
