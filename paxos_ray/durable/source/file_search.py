@@ -40,6 +40,8 @@ class FileSearch:
         """The files that were skipped automatically, although the application may need them."""
         self.named: set[str] = set()
         """The files and directories that the user included explicitly, not by a trailing `*`."""
+        self.matches: dict[str, list[str]] = {}
+        """What each pattern has added to `named`."""
         self._sizes: dict[str, int] = {}
         self._exclude = [
             PurePosixPath(pattern if "/" in pattern.rstrip("/") else f"**/{pattern}").parts
@@ -77,6 +79,7 @@ class FileSearch:
                 self.add(str(name), path)
                 if not is_wildcard:
                     self.named.add(str(name))
+                    self.matches.setdefault(pattern, []).append(str(name))
         return is_found
 
     def check_size(self) -> None:

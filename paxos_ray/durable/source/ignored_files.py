@@ -54,8 +54,9 @@ class IgnoredFiles:
             is_installation = is_installed(folder) and not is_installed(folder.parent)
             is_top = folder == folder.parent or is_installation or os.path.exists(folder / ".git")
             rules = [] if is_top else self._rules_in(folder.parent)
-            with suppress(OSError):
-                rules = [_Rules(folder, _compile((folder / ".gitignore").read_bytes())), *rules]
+            for name in ".git/info/exclude", ".gitignore":
+                with suppress(OSError):
+                    rules = [_Rules(folder, _compile((folder / name).read_bytes())), *rules]
             self._rules[folder] = [] if self._ignores_class_file(rules, folder) else rules
         return self._rules[folder]
 

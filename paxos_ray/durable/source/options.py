@@ -44,9 +44,10 @@ class Source:
     a file, add its path to `include`, or a pattern that does not end with `*`.
 
     If a data file matches a `.gitignore`, list it, or its ignored directory, in `include` or
-    `exclude`. Otherwise, deploying new code raises `InvalidClass`. An ignored data file that
-    contains a private key is skipped like other secrets, unless the group already has it. An
-    ignored module is deployed, with a warning until you list it.
+    `exclude`. A pattern in `include` counts only if all its matches are ignored. Otherwise,
+    deploying new code raises `InvalidClass`. An ignored data file that contains a private key is
+    skipped like other secrets, unless the group already has it. An ignored module is deployed,
+    with a warning until you list it.
 
     #### Package metadata
 

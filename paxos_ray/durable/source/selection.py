@@ -189,15 +189,20 @@ class _Selection:
 
     def unnamed_ignored(self, files: SourceFiles) -> dict[str, Path]:
         """Return the ignored files that `include` does not list, directly or by ignored
-        directory.
+        directory. A pattern that also matches other files was probably meant for those.
         """
-        paths = {name: self.search.paths[name] for name in files.contents}
-        return {n: path for n, path in paths.items() if self._is_ignored_and_unnamed(n, path)}
+        search, meant, incidental = self.search, set[str](), set[str]()
+        for names in search.matches.values():
+            is_meant = all(search.root / name in self.ignored for name in names)
+            (meant if is_meant else incidental).update(names)
+        named = search.named - (incidental - meant)
+        paths = {name: search.paths[name] for name in files.contents}
+        return {n: p for n, p in paths.items() if self._is_ignored_and_unnamed(n, p, named)}
 
-    def _is_ignored_and_unnamed(self, name: str, path: Path) -> bool:
+    def _is_ignored_and_unnamed(self, name: str, path: Path, named: set[str]) -> bool:
         is_ignored = path in self.ignored
         while name and path in self.ignored:
-            if name in self.search.named:
+            if name in named:
                 return False
             name = name.rpartition("/")[0]
             path = path.parent

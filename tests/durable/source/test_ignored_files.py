@@ -48,6 +48,18 @@ def test_an_ignored_data_file_must_be_named(select):
     assert select(files, include="shop/token.json") == ({*code, "shop/token.json"}, [])
 
 
+def test_a_pattern_for_tracked_files_does_not_name_an_ignored_one(select):
+    files = {".gitignore": "secrets.yaml", "configs/app.yaml": "", "configs/secrets.yaml": ""}
+    assert select(files, include="configs/*.yaml") == (set(), ["configs/secrets.yaml"])
+    for include in ["configs/secrets.yaml", "configs/*.yaml"], ["**/secrets.yaml"]:
+        assert "configs/secrets.yaml" in select(files, include=include)[0]
+
+
+def test_the_rules_in_a_repositorys_exclude_file_count(select):
+    files = {".git/info/exclude": "token.json", "shop/token.json": "{}"}
+    assert select(files) == (set(), ["shop/token.json"])
+
+
 def test_generated_modules_are_deployed(select):
     generated = {"shop/order_pb2.py": "", "shop/order_pb2.pyi": ""}
     deployed, _ = select(generated | {".gitignore": "*_pb2.*"})
