@@ -86,7 +86,8 @@ class GroupVariables:
                     raise InvalidArgument(
                         f"the env file of the actors {group!r} would change {', '.join(names)} "
                         f"for the actors {other!r}{place}, which share this process. Nothing was "
-                        "deployed. Use a different variable name for each group"
+                        "deployed. Use a different variable name for each group, or if the value "
+                        "has changed for both, restart the program"
                     )
 
     def _restore(self, name: str) -> None:

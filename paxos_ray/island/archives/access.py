@@ -265,8 +265,8 @@ def check_archive(
             raise StorageError(
                 url,
                 f"it contains the archive of another island, {folders[-1].island!r}: continue "
-                f"that island with paxos_ray.{call}{shown!r}, archive={shown!r}), or use another "
-                "place",
+                f"that island with paxos_ray.{call}{shown!r}, archive={shown!r}, hold=False) if it "
+                "is no longer running, or use another place",
             )
     if are_keys_known:
         check_encryption(url, encrypts=bool(settings.encrypt_to))

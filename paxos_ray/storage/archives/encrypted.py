@@ -36,7 +36,8 @@ def check_encryption(url: str, encrypts: bool) -> None:
         raise StorageError(
             url,
             "the archive is not encrypted, so encrypt_to would leave its data readable: use a new "
-            "location, and delete this one when you no longer need it",
+            "location, and delete this one when you no longer need it. To drop the keys of an "
+            "earlier start, pass encrypt_to=False (--no-encrypt)",
         )
 
 
