@@ -5,8 +5,10 @@ their parameters, results and docstrings from the machine. Type checkers see the
 invalid arguments are rejected before anything is sent.
 """
 
+import asyncio
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -20,27 +22,35 @@ from typing import (
 )
 
 from paxos_ray.client.client import Client
+from paxos_ray.client.event_loop import shared_loop
+from paxos_ray.client.flow_control import in_event_loop
+from paxos_ray.client.outages import timed_out
 from paxos_ray.client.response import Response
+from paxos_ray.client.steps import waits_through_outage
 from paxos_ray.client.streams.event_buffer import Change
 from paxos_ray.handles.identified import Identified
 from paxos_ray.handles.methods import Method
 from paxos_ray.handles.objects import check_name
 from paxos_ray.handles.outdated_values import Comparison, check_comparable, is_comparison
+from paxos_ray.handles.sending import Message
 from paxos_ray.handles.typed import Convert, DecodedResponse, convert_values, has_values, is_value
 from paxos_ray.handles.watch import Watchable
 from paxos_ray.machines import Context, Operation, Standard
-from paxos_ray.machines.classes.running_method import in_replicated_method
+from paxos_ray.machines.classes.running_method import in_replicated_method, in_workflow
 from paxos_ray.machines.errors import InvalidArguments
 from paxos_ray.machines.operations import qualified
 from paxos_ray.machines.pickling.annotations import signature_of
 from paxos_ray.machines.standard.method_spec import MethodSpec
 from paxos_ray.machines.values.checks import Duration
 from paxos_ray.machines.values.convert import is_about_model
+from paxos_ray.wire.errors import NoQuorum, PaxosError, TimedOut
 
 if TYPE_CHECKING:
     from paxos_ray.handles.local_answer import LocalAnswer
     from paxos_ray.handles.value_type import ValueType
 
+
+_CHECK_TIMEOUT_S = 60.0
 
 _TIMEOUT_PARAMETER = inspect.Parameter(
     "timeout_s", inspect.Parameter.KEYWORD_ONLY, default=None, annotation="Duration | None"
@@ -292,8 +302,9 @@ class _TypedCall[**P, R](StandardCall[P, R]):
     The decoder depends on the arguments, so each call uses its own copy of this object.
     """
 
-    __slots__ = ("_decode", "_value_type")
+    __slots__ = ("_comparison", "_decode", "_value_type")
 
+    _comparison: Comparison | None
     _decode: Convert
 
     def __init__(
@@ -315,18 +326,69 @@ class _TypedCall[**P, R](StandardCall[P, R]):
     def _wait(self, *arguments: Any) -> R:
         return StandardCall._wait(copy(self), *arguments)  # noqa: SLF001
 
+    def _send_message(self, *arguments: Any) -> Response[Any]:
+        return StandardCall._send_message(copy(self), *arguments)  # noqa: SLF001
+
     def _operation(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Operation, int]:
         args = self._machine_method.in_order(args, kwargs)
         method, plain, self._decode = self._machine_method.encode(self._value_type, args)
         call: StandardCall[..., Any] = StandardCall(self._client, self._object, method)
         operation, level = call._operation(plain, {})  # noqa: SLF001
-        if is_comparison(method.wire_name) and not in_replicated_method():
-            comparison = Comparison(self._client, operation, self._value_type, self._decode)
-            self._decode = comparison.decode
+        # Replayed code cannot read the island.
+        compares = is_comparison(method.wire_name) and not (in_replicated_method() or in_workflow())
+        self._comparison = (
+            Comparison(self._client, operation, self._value_type) if compares else None
+        )
         return operation, level
 
-    def _send(self, *arguments: Any) -> Response[R]:
-        return DecodedResponse(super()._send(*arguments), self._decode)
+    def _send(self, operation: Operation, patience_s: float | None) -> Response[R]:
+        if self._comparison is not None and not self._comparison.is_checked_after:
+            self._check_before(patience_s)
+        return self._decoded(super()._send(operation, patience_s))
 
-    async def _send_async(self, *arguments: Any) -> Response[R]:
-        return DecodedResponse(await super()._send_async(*arguments), self._decode)
+    async def _send_async(self, operation: Operation) -> Response[R]:
+        if (comparison := self._comparison) is not None and not comparison.is_checked_after:
+            for query in comparison.queries():
+                read = await self._client.read_async(query, self.patience_s)
+                with _awaiting_check(read):
+                    await asyncio.wait_for(read, self.patience_s or None)
+                comparison.check(query, read)
+        return self._decoded(await super()._send_async(operation))
+
+    def _message(self, operation: Operation, size: int) -> Message:
+        self._check_before(self.patience_s)
+        return super()._message(operation, size)
+
+    def _post(self, operation: Operation, size: int) -> Response[Any]:
+        self._check_before(self.patience_s)
+        return super()._post(operation, size)
+
+    def _check_before(self, patience_s: float | None) -> None:
+        """Raise `UnreadableValue` if the call would compare with an outdated value."""
+        if self._comparison is None or not (queries := self._comparison.queries()):
+            return
+        if in_event_loop() and asyncio.get_running_loop() is shared_loop():
+            return  # a response's callback would wait for its own thread
+        limit_s = patience_s or (None if waits_through_outage() else _CHECK_TIMEOUT_S)
+        reads = [self._client.read(query, patience_s) for query in queries]
+        for query, read in zip(queries, reads, strict=True):
+            with _awaiting_check(read):
+                read.result_within(limit_s)
+            self._comparison.check(query, read)
+
+    def _decoded(self, response: Response[Any]) -> Response[R]:
+        if self._comparison is not None and self._comparison.is_checked_after:
+            response = self._comparison.check_after(response, self.consistency)
+        return DecodedResponse(response, self._decode)
+
+
+@contextmanager
+def _awaiting_check(read: Response[Any]) -> Iterator[None]:
+    """Wrap a wait for a comparison's query. The call itself reports the query's error, if any."""
+    try:
+        yield
+    except (PaxosError, TimeoutError) as error:
+        if read.done():
+            return
+        kind = NoQuorum if isinstance(error, NoQuorum) else TimedOut
+        raise timed_out("the stored values were not read; the call was not made", kind) from error

@@ -18,7 +18,9 @@ Convert = Callable[[Any], Any]
 class UnreadableValue(PaxosError, ValueError):
     """A stored value is invalid for the handle's `of` type.
 
-    The call itself succeeded. For example, `pop` has still removed the value.
+    The call itself succeeded. For example, `pop` has still removed the value. A set or map also
+    raises this error instead of comparing with a value that another version of the type stored.
+    That call has changed nothing.
 
     Attributes:
         stored (Any): The plain stored value.
@@ -102,6 +104,46 @@ class DecodedResponse[T](Response[T]):
 
     def _forget(self, callback: Callable[[], object]) -> None:
         self._plain._forget(callback)  # noqa: SLF001 - base class method
+
+
+class CheckedResponse(Response[Any]):
+    """Passes on the outcome of `call` once `finish` is called."""
+
+    __slots__ = ("_call",)
+
+    def __init__(self, call: Response[Any]) -> None:
+        super().__init__(call.weight)
+        self._call = call
+
+    def finish(self, check: Callable[[], object] = lambda: None) -> None:
+        """Complete like the finished call, unless `check` raises `UnreadableValue`."""
+        error = self._call.error
+        try:
+            check()
+        except UnreadableValue as refusal:
+            error = refusal
+        self.note_refusal(self._call.is_refused)
+        if error is None:
+            self.set_result(self._call.result())
+        else:
+            self.set_error(error)
+
+
+def after(
+    response: Response[Any], then: Callable[[], object], waiter: Response[Any] | None = None
+) -> None:
+    """Call `then` once when `response` is done, and pass its interruptions on to `waiter`."""
+    once = iter([then])  # a callback may be called twice
+
+    def wake() -> None:
+        if response.done():
+            next(once, lambda: None)()
+            return
+        response.when_done(wake)
+        if waiter is not None and response.interruption is not None:
+            waiter.interrupt(response.interruption)
+
+    response.when_done(wake)
 
 
 keep_names(__name__)

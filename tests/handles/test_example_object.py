@@ -119,7 +119,7 @@ def test_comparing_values_that_the_client_cannot_read_is_an_error_at_import():
     class Jar(Standard):
         kind = "jar"
 
-        @compares(lambda arguments, result: [(None, arguments["value"])])
+        @compares(lambda arguments: [(None, arguments["value"])])
         @change(roles.SET, value=NATURAL)
         def add(self, context, value):
             """Do nothing."""

@@ -7,6 +7,10 @@ from itertools import count
 import pytest
 from pydantic import BaseModel
 
+from paxos_ray import NoQuorum, TimedOut, UnreadableValue
+from paxos_ray.client.client import Client
+from paxos_ray.client.response import Response
+from paxos_ray.handles import outdated_values
 from paxos_ray.handles.standard import StandardCall
 from tests.support.soon import until
 
@@ -21,40 +25,115 @@ class Tag(OldTag):
     color: str = "red"
 
 
+A, B = Tag(name="a"), Tag(name="b")
+
+
 @pytest.fixture
 def name(request):
     return request.node.name
 
 
+@pytest.fixture
+def reads(monkeypatch):
+    """The methods of the queries that clients make."""
+    methods, real_read = [], Client.read
+
+    def read(self, query, *args, **kwargs):
+        methods.append(query[1])
+        return real_read(self, query, *args, **kwargs)
+
+    monkeypatch.setattr(Client, "read", read)
+    return methods
+
+
+def rewrite(island, refusal):
+    exec(str(refusal.value).partition("\n")[2], {"island": island, "Tag": Tag})
+
+
+async def remote(method, *args):
+    return await method.remote(*args)
+
+
+async def submit(method, *args):
+    return await (await method.submit(*args))
+
+
+@pytest.fixture(params=["blocking", "timeout", "remote", "submit"])
+def call(request):
+    return {
+        "blocking": lambda method, *args: method(*args),
+        "timeout": lambda method, *args: method(*args, timeout_s=60),
+        "remote": lambda *args: asyncio.run(remote(*args)),
+        "submit": lambda *args: asyncio.run(submit(*args)),
+    }[request.param]
+
+
 @pytest.mark.parametrize("method", ["contains", "add", "remove", "add_many", "remove_many"])
-def test_a_set_warns_once_with_advice_that_works(paxos_island, caplog, name, method):
+def test_a_set_refuses_with_advice_that_works(paxos_island, name, method, call):
     paxos_island.set(name, of=OldTag).add(OldTag(name="a"))
-    assert not caplog.messages
     tags = paxos_island.set(name, of=Tag)
-    tag = Tag(name="a")
+    arguments = getattr(tags, method), [A] if method.endswith("many") else A
     for _ in range(2):
-        getattr(tags, method)([tag] if method.endswith("many") else tag)
-    (warning,) = caplog.messages
-    tags.add(Tag(name="b"))
-    for _ in range(2):
-        exec(warning.partition("\n")[2], {"island": paxos_island, "Tag": Tag})
-    assert tags.contains(tag)
-    assert sorted(member.name for member in tags.members()) == ["a", "b"]
+        with pytest.raises(UnreadableValue, match="another version of Tag") as refusal:
+            call(*arguments)
+    assert paxos_island.set(name).members() == [refusal.value.stored] == [{"name": "a"}]
+    rewrite(paxos_island, refusal)
+    assert bool(call(*arguments)) != method.startswith("add")
+    assert tags.members() == ([] if method.startswith("remove") else [A])
+
+
+class Tagger:
+    def add(self, tags):
+        return tags.add(A)
+
+    def post(self, tags):
+        tags.add.send(A)
+
+
+def test_methods_and_messages_are_refused_and_keep_their_keys(paxos_island, name):
+    paxos_island.set(name, of=OldTag).add(OldTag(name="b"))
+    tags = paxos_island.set(name, of=Tag)
+    tagger = paxos_island.actors("taggers", Tagger)[name]
+    keyed = tags.add.options(idempotency_key="once")
+    for attempt, argument in (tagger.add, tags), (tagger.post, tags), (keyed.send, A), (keyed, A):
+        with pytest.raises(UnreadableValue) as refusal:
+            attempt(argument)
+    rewrite(paxos_island, refusal)
+    assert keyed(A)
+    assert not tagger.add(tags)
+    tagger.post(tags)
+    assert tags.members() == [B, A]
+
+
+def test_a_running_program_notices_another_version(paxos_island, monkeypatch, name):
+    monkeypatch.setattr(outdated_values, "_INTERVAL_S", 0)
+    old = paxos_island.set(name, of=OldTag)
+    assert not old.remove(OldTag(name="a"))
+    paxos_island.set(name, of=Tag).add(A)
+
+    def is_refused():
+        try:
+            return old.remove(OldTag(name="a"))
+        except UnreadableValue:
+            return True
+
+    until(is_refused)
+    assert paxos_island.set(name, of=Tag).members() == [A]
 
 
 class Crash(Exception):
     pass
 
 
-@pytest.mark.parametrize("crash_at", range(20))
+@pytest.mark.parametrize("crash_at", range(18))
 def test_a_crash_during_the_advised_rewrite_loses_no_member(
-    paxos_island, caplog, monkeypatch, name, crash_at
+    paxos_island, monkeypatch, name, crash_at
 ):
-    paxos_island.set(name, of=OldTag).add_many([OldTag(name="old"), OldTag(name="both")])
-    tags = paxos_island.set(name, of=Tag)
-    tags.add_many([Tag(name="both"), Tag(name="new")])
-    (warning,) = caplog.messages
-    advice = warning.partition("\n")[2]
+    plain, tags = paxos_island.set(name), paxos_island.set(name, of=Tag)
+    current = [{"name": member, "color": "red"} for member in ("both", "new", "old")]
+    plain.add_many([{"name": "old"}, {"name": "both"}, *current[:2]])
+    with pytest.raises(UnreadableValue) as refusal:
+        tags.add(A)
     calls = count()
     real_call = StandardCall.__call__
 
@@ -65,45 +144,69 @@ def test_a_crash_during_the_advised_rewrite_loses_no_member(
 
     with monkeypatch.context() as patch, suppress(Crash):
         patch.setattr(StandardCall, "__call__", call_or_crash)
-        exec(advice, {"island": paxos_island, "Tag": Tag})
+        rewrite(paxos_island, refusal)
     assert {tag.name for tag in tags.members()} == {"old", "both", "new"}
 
-    exec(advice, {"island": paxos_island, "Tag": Tag})
-    assert paxos_island.set(name).members() == [
-        {"name": member, "color": "red"} for member in ("both", "new", "old")
-    ]
+    rewrite(paxos_island, refusal)
+    assert plain.members() == current
     assert [other for other in paxos_island.objects() if other.startswith(name)] == [name]
 
 
 @pytest.mark.parametrize(
     "swap",
     [
-        lambda tags, tag: tags.compare_and_set("k", tag, tag),
-        lambda tags, tag: tags.transaction([("k", "value", "==", tag)], [])[0],
-        lambda tags, tag: not tags.transaction([("k", "value", "!=", tag)], [])[0],
-        lambda tags, tag: tags.transaction([], [("compare_and_set", "k", tag, tag)])[1][0],
+        lambda tags: (tags.compare_and_set, "k", A, B),
+        lambda tags: (tags.transaction, [("k", "value", "==", A)], [("put", "k", B)]),
+        lambda tags: (tags.transaction, [("k", "value", "!=", A)], [], [("put", "k", B)]),
+        lambda tags: (tags.transaction, [], [("put", "j", A), ("compare_and_set", "k", A, B)]),
     ],
 )
-def test_a_map_warns_with_advice_that_works(paxos_island, caplog, name, swap):
+def test_a_map_refuses_with_advice_that_works(paxos_island, name, swap, call):
     paxos_island.map(name, of=OldTag).put("k", OldTag(name="a"))
     tags = paxos_island.map(name, of=Tag)
-    assert not swap(tags, tags.get("k"))
-    (warning,) = caplog.messages
-    exec(warning.partition("\n")[2], {"island": paxos_island, "Tag": Tag})
-    assert swap(tags, tags.get("k"))
+    with pytest.raises(UnreadableValue, match="another version of Tag") as refusal:
+        call(*swap(tags))
+    assert tags.revision() == 1
+    rewrite(paxos_island, refusal)
+    call(*swap(tags))
+    assert tags.get("k") == B
 
 
-def test_an_ordinary_conflict_does_not_warn(paxos_island, caplog, name):
+def test_an_ordinary_conflict_is_not_refused(paxos_island, name, call):
+    paxos_island.map(name, of=OldTag).put("k", OldTag(name="a"))
     tags = paxos_island.map(name, of=Tag)
-    tags.put("k", Tag(name="a"))
-    assert not tags.compare_and_set("k", Tag(name="b"), Tag(name="c"))
-    assert not caplog.messages
+    for key in "k", "missing":
+        assert call(tags.compare_and_set, key, B, A) is False
+        assert call(tags.transaction, [(key, "value", "==", B)], []) == (False, [])
 
 
-def test_an_async_caller_is_warned(paxos_island, caplog, name):
-    async def contains():
-        return await paxos_island.set(name, of=Tag).contains.remote(Tag(name="a"))
+def test_most_comparisons_read_nothing(paxos_island, name, reads):
+    words, tags = paxos_island.set(name, of=str), paxos_island.set(f"{name} 2", of=Tag)
+    stock = paxos_island.map(f"{name} 3", of=Tag)
+    assert words.add("a") and not words.remove("b")
+    assert stock.put("k", A) and stock.compare_and_set("k", A, B)
+    assert not reads
+    assert tags.add(A) and not tags.remove(B) and not tags.contains(B)
+    assert reads == ["set.page", "set.contains"]
 
-    paxos_island.set(name, of=OldTag).add(OldTag(name="a"))
-    assert not asyncio.run(contains())
-    until(lambda: "earlier version of Tag" in caplog.text)
+
+def test_a_change_is_not_sent_without_its_check(paxos_island, monkeypatch, name):
+    tags = paxos_island.set(name, of=Tag)
+    with monkeypatch.context() as patch:
+        patch.setattr(Client, "read", lambda *_: Response())
+        with pytest.raises(TimedOut, match="was not made"):
+            tags.add(A, timeout_s=0.01)
+    assert tags.size() == 0
+
+
+def test_a_comparison_continues_after_an_outage(paxos_island, monkeypatch, name):
+    write = Response()
+    with monkeypatch.context() as patch:
+        patch.setattr(Client, "write", lambda *_: write)
+        response = paxos_island.map(name, of=Tag).compare_and_set.remote("k", A, B)
+    woken = []
+    response.when_done(lambda: woken.append(response.interruption))
+    write.interrupt(NoQuorum("no majority"))
+    assert woken == [write.interruption]
+    write.set_result(False)
+    assert response.result(60) is False

@@ -67,18 +67,17 @@ def _puts_ephemeral(transaction: Arguments) -> bool:
     return any(_is_ephemeral(arguments) for _, arguments in _calls_in(transaction))
 
 
-def _expected_if_different(arguments: Arguments, was_equal: bool) -> Iterator[tuple[str, Any]]:
-    if not was_equal:
-        yield arguments["key"], arguments["expected"]
+def _expected(arguments: Arguments) -> Iterator[tuple[str, Any]]:
+    yield arguments["key"], arguments["expected"]
 
 
-def _expected_in_transaction(transaction: Arguments, _result: Any) -> Iterator[tuple[str, Any]]:
+def _expected_in_transaction(transaction: Arguments) -> Iterator[tuple[str, Any]]:
     for key, target, *_, value in transaction["compares"]:
         if target == "value":
             yield key, value
     for method, arguments in _calls_in(transaction):
         if method == Map.compare_and_set.__name__:
-            yield from _expected_if_different(arguments, was_equal=False)
+            yield from _expected(arguments)
 
 
 _PUT: Final = replace(roles.SET, holds_if=_is_ephemeral, holds_key=True, is_per_key=True)
@@ -208,7 +207,7 @@ class Map[V = Any](MapEntries):
             return None
         return self.put(context, key, value, ttl_ms, ephemeral)
 
-    @compares(_expected_if_different)
+    @compares(_expected)
     @change(roles.SET, key=TEXT, expected=PLAIN, new=PLAIN)
     def compare_and_set(self, context: Context, key: str, expected: V, new: V) -> bool:
         """Set a key's value only if the key exists and has the expected value.

@@ -33,8 +33,8 @@ _FIELDS_MARK, _ROLE_MARK, _COMPARES_MARK = "fields_since", "role", "compares"
 """The attributes that the decorators set on a function."""
 
 
-ComparedValues = Callable[[Arguments, Any], Iterable[tuple[Any, Any]]]
-"""Takes a call's arguments and result, and yields the values that may differ from stored ones.
+ComparedValues = Callable[[Arguments], Iterable[tuple[Any, Any]]]
+"""Takes a call's arguments, and yields the values that it compares with stored ones.
 
 Each comes as `(key, value)`, with None as the key in an object without keys.
 """

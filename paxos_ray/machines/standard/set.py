@@ -29,11 +29,11 @@ Any other value is keyed by its canonical bytes, because Python considers `True`
 _INDEX_BYTES = 50  # per value
 
 
-def _value(arguments: Arguments, _result: Any) -> Iterator[tuple[None, Any]]:
+def _value(arguments: Arguments) -> Iterator[tuple[None, Any]]:
     yield None, arguments["value"]
 
 
-def _values(arguments: Arguments, _result: Any) -> Iterator[tuple[None, Any]]:
+def _values(arguments: Arguments) -> Iterator[tuple[None, Any]]:
     return ((None, value) for value in arguments["values"])
 
 
