@@ -202,7 +202,7 @@ class Client(IslandClient):
         refuse_nested_call(self.island)
         weight = weigh(operation)
         if weight > MAX_NAME_LENGTH or len(operation[0]) > MAX_NAME_LENGTH:
-            check_sizes(operation)
+            check_sizes(operation, weight)
         if not self.flow_control.enter(weight):
             self.flow_control.wait(weight, patience_s)
         return self._write_admitted(operation, weight)
@@ -214,7 +214,7 @@ class Client(IslandClient):
         refuse_nested_call(self.island)
         weight = weigh(operation)
         if weight > MAX_NAME_LENGTH or len(operation[0]) > MAX_NAME_LENGTH:
-            check_sizes(operation)
+            check_sizes(operation, weight)
         if not self.flow_control.enter(weight):
             await self.flow_control.wait_async(weight, patience_s)
         return self._write_admitted(operation, weight)

@@ -416,7 +416,7 @@ class Method[T](Identified):
         # The pickle of a replicated method's arguments may differ between citizens.
         size = result_size((args, kwargs)) if type(context) is Context else weigh(operation)
         if max(size, len(operation[0])) > MAX_NAME_LENGTH and type(context) is not Context:
-            check_sizes(operation)
+            check_sizes(operation, size)
         if context is None and self._key is None and task_origin.get():
             self._warn_of_repeat(operation)
         if (key := self._key_for(operation, args, kwargs)) is not None:

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Self, overload
 
 from paxos_ray.client.encodable import check_sizes
+from paxos_ray.client.flow_control import weigh
 from paxos_ray.client.response import Response
 from paxos_ray.handles.deliveries import Taken, block_of, reason_of
 from paxos_ray.handles.idempotency import IdempotencyKey
@@ -103,7 +104,7 @@ class DeliveryMethod[**P, R](QueueChange[P, R]):
         try:
             operation = super().operation(queue, args)
             if block is not None:  # a call that the client then refuses would not settle it
-                check_sizes(operation[0])
+                check_sizes(operation[0], weigh(operation[0]))
         except (InvalidArguments, TooLarge) as error:
             if block is not None and self.name == "answer":
                 block.refused_answer = reason_of(error)

@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 
 import paxos_ray
-from paxos_ray import TooLarge, context, step, workflow
+from paxos_ray import TooLarge, UnknownObject, context, step, workflow
 from paxos_ray.client import client as client_module
 from paxos_ray.client import encodable
 from paxos_ray.machines import Replica
@@ -30,6 +30,11 @@ def long_name():
 
 def large_text():
     return "x" * (limits.MAX_BYTES + 1)
+
+
+def wide_text(extra=1):
+    """Has fewer characters than the limit has bytes."""
+    return "\N{LATIN SMALL LETTER E WITH ACUTE}" * (limits.MAX_BYTES // 2 + extra)
 
 
 def large_integer():
@@ -81,6 +86,13 @@ CALLS = {
     "map key": lambda island: island.map("x").put(large_text(), 1),
     "large map key": lambda island: island.large_map("x").put(large_text(), 1),
     "limiter key": lambda island: island.rate_limiter("x", 1, period_s=1).pause(1, large_text()),
+    "wide text": lambda island: island.map("x").put("key", wide_text()),
+    "nested wide text": lambda island: island.map("x").put("key", {"text": [wide_text()]}),
+    "wide message": lambda island: island.map("x").put.send(wide_text(), 1),
+    "deleted key": lambda island: island.map("x").delete(large_text()),
+    "deleted prefix": lambda island: island.map("x").delete_prefix(large_text()),
+    "deleted large map key": lambda island: island.large_map("x").delete(large_text()),
+    "removed value": lambda island: island.set("x").remove(wide_text()),
     "object name": lambda island: island.semaphore(long_name(), 1),
     "counter name": lambda island: island.counter(long_name()).increment(),
     "class name": lambda island: island.deploy(long_name(), Empty),
@@ -93,9 +105,9 @@ CALLS = {
 }
 
 
-@pytest.mark.usefixtures("low_limit")
-@pytest.mark.parametrize("call", CALLS)
-def test_the_caller_refuses_it(paxos_island, call, monkeypatch):
+@pytest.fixture
+def logged(monkeypatch):
+    """The sizes of the applied entries."""
     logged, apply = [0], Replica.apply
 
     def measure(replica, entry, *args, **kwargs):
@@ -103,9 +115,21 @@ def test_the_caller_refuses_it(paxos_island, call, monkeypatch):
         return apply(replica, entry, *args, **kwargs)
 
     monkeypatch.setattr(Replica, "apply", measure)
+    return logged
+
+
+@pytest.mark.usefixtures("low_limit")
+@pytest.mark.parametrize("call", CALLS)
+def test_the_caller_refuses_it(paxos_island, call, logged):
     with pytest.raises(TooLarge, match="limit is"):
         CALLS[call](paxos_island)
     assert paxos_island.counter("other").increment() == 1
+    assert max(logged) < NAME_LENGTH
+
+
+def test_a_long_name_that_is_not_stored_is_not_retired_through_the_log(paxos_island, logged):
+    with pytest.raises(UnknownObject):
+        paxos_island.retire(long_name())
     assert max(logged) < NAME_LENGTH
 
 
@@ -114,6 +138,9 @@ def test_a_name_and_a_value_can_reach_their_limits(paxos_island):
     values = paxos_island.map("n" * NAME_LENGTH)
     values.put("key", bytes(limits.MAX_BYTES))
     assert len(values.get("key")) == limits.MAX_BYTES
+    for text in wide_text(extra=0), [wide_text(extra=-2), "\ud800"]:
+        values.put("key", text)
+        assert values.get("key") == text
 
 
 @pytest.mark.usefixtures("low_limit")
@@ -121,14 +148,19 @@ def test_what_an_earlier_release_stored_can_be_read_and_deleted(paxos_island, mo
     values, named = paxos_island.map("values"), paxos_island.counter(long_name())
     key = large_text()
     with monkeypatch.context() as patch:
-        patch.setattr(client_module, "check_sizes", lambda _: None)
+        patch.setattr(client_module, "check_sizes", lambda *_: None)
         values.put(key, 1)
         values.put("key", bytes(limits.MAX_BYTES + 1))
         named.increment()
+        paxos_island.large_map("files").put(key, 1)
+        paxos_island.set("seen").add(key)
     assert (values.get(key), len(values.get("key")), named.value()) == (1, limits.MAX_BYTES + 1, 1)
-    assert values.delete(key) and values.delete("key")
+    with pytest.raises(TooLarge, match="delete_prefix"):
+        values.delete(key)
+    assert values.delete_prefix(key[:100]) and values.delete("key")
+    assert paxos_island.large_map("files").clear() == paxos_island.set("seen").clear() == 1
     paxos_island.retire(named.name)
-    assert paxos_island.objects() == {"values": "map"}
+    assert paxos_island.objects() == {"values": "map", "seen": "set"}
 
 
 @pytest.mark.usefixtures("low_limit")
