@@ -31,7 +31,11 @@ def start_archiver(state: CitizenState, large_values: ValueService) -> Archiver 
     if settings.encrypt_to:
         encryption = Encryption(settings.encrypt_to, settings.naming_key)
     options = FileOptions(
-        encryption, lambda: state.applied_log.replica.level, large_values.referenced, values_put_by
+        encryption,
+        lambda: state.applied_log.replica.level,
+        large_values.referenced,
+        values_put_by,
+        settings.keep_s,
     )
     archiver = Archiver(
         _create_writer(url, settings, republic, credentials, options),

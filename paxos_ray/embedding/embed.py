@@ -106,7 +106,7 @@ def embed(
         auto_restore: Whether to restore the island from `archive` if the folder has none. Defaults
             to False. See "Automatic restore" below.
         keep: The archive's retention period, as a `timedelta` or in seconds. Defaults to the last
-            start's value, or else 7 days.
+            value of the island or of the archive that it continues, or else 7 days.
         from_backup: The path or URL of a backup or archive, possibly a cluster's, that provides the
             initial state. See `restore` and "Restoring a backup" below.
         at: The point in the `from_backup` archive to restore. Defaults to the latest.

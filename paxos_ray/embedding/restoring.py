@@ -155,6 +155,8 @@ class Restore:
             if self.omitted.encrypt_to:
                 settings = saved.with_same_keys(settings)
                 check_archive(settings, source=self.source, on_nodes=False)
+            if self.omitted.keep and self._continues_archive(settings):
+                settings = saved.with_same_retention(settings)
             record = json.dumps({"format": FORMAT, **self._origin(republic)._asdict()})
             write_bytes(f"{settings.storage}/{RESTORED}", record.encode())
             initial = saved.initial._replace(snapshot=[LocalContent(saved.content)], hold=self.hold)

@@ -123,8 +123,8 @@ def launch(
             time, even on another cluster. By default, nothing is archived. A stored island that
             has had an archive needs one on every start, or False to start without it.
         keep: The archive's retention period, such as `timedelta(days=30)`. A bare number means
-            seconds. Older history is deleted every ten minutes. Defaults to a stored island's
-            last value, or else 7 days.
+            seconds. Older history is deleted every ten minutes. Defaults to the last value of a
+            stored island or of the archive that a restore continues, or else 7 days.
         from_backup: The path or URL of a backup or archive that provides the new island's initial
             state. See `restore`.
         at: The point in the `from_backup` archive to restore. Defaults to the latest.

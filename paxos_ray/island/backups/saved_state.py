@@ -3,11 +3,11 @@
 import logging
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +19,15 @@ from paxos_ray.island.backups.large_values import (
     FOLDER,
 )
 from paxos_ray.machines.classes.recorded_failures import FailedCalls
-from paxos_ray.storage.archives.layout import LOG, folders
+from paxos_ray.storage.archives.layout import (
+    LOG,
+    ArchiveFile,
+    ArchiveFolder,
+    LogFile,
+    files,
+    folders,
+    read_logs,
+)
 from paxos_ray.storage.archives.search import (
     RestorePoint,
     collected,
@@ -38,6 +46,7 @@ from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import (
+    NotAdmitted,
     SecretNeeded,
     StorageError,
     WrongSecret,
@@ -53,6 +62,8 @@ log = logging.getLogger("paxos_ray")
 # The size of a batch of log entries. The citizen writes changed rows after each batch.
 _BATCH_BYTES = 8 << 20
 
+_MAX_RETENTION_READS = 3  # how many log files to try for an archive's retention period
+
 
 class SavedState(NamedTuple):
     """The state to restore.
@@ -62,18 +73,24 @@ class SavedState(NamedTuple):
         folder: The URL of the directory that contains the large values.
         content: The data to send instead while `initial.snapshot` is empty.
         recipients: The public keys that the state is encrypted to.
+        read_keep_s: Returns an archive's latest retention period, or None if none is recorded.
     """
 
     initial: InitialState
     folder: str
     content: Iterable[bytes] = ()
     recipients: tuple[str, ...] = ()
+    read_keep_s: Callable[[], float | None] = lambda: None
 
     def with_same_keys(self, settings: Settings) -> Settings:
         """Return settings that encrypt to the keys that this state is encrypted to, if any."""
         if not self.recipients:
             return settings
         return replace(settings, encrypt_to=self.recipients, naming_key=new_naming_key())
+
+    def with_same_retention(self, settings: Settings) -> Settings:
+        """Return settings with the source archive's latest retention period, if it is known."""
+        return replace(settings, keep_s=self.read_keep_s() or settings.keep_s)
 
 
 @contextmanager
@@ -129,14 +146,18 @@ def saved_state(
             number = next_epoch([last, top.government]) + EPOCH  # there may have been elections
             return InitialState([], (), number, top, restoring=True, has_rows=file.has_rows)
 
-        top, recipients = file.backup.position, file.recipients
+        def read_keep_s() -> float | None:
+            logged = None if point is None else _logged_keep_s(point, secret)
+            return logged or file.about.get("keep_s")
+
+        top, inherited = file.backup.position, (file.recipients, read_keep_s)
         if file.has_rows:
             top = max((entry.position for entry, _ in following()), default=top)
             batches = _in_batches(
                 takewhile(lambda each: each[0].position <= top, following()), report
             )
             with closing(_reported(file, "copied", report, underway_bytes or 0)) as parts:
-                yield SavedState(initial(top), values_folder, chain(parts, batches), recipients)
+                yield SavedState(initial(top), values_folder, chain(parts, batches), *inherited)
             return
 
         def with_entries() -> InitialState:
@@ -145,7 +166,7 @@ def saved_state(
             return state._replace(entries=tuple(entries), outcomes=outcomes or None)
 
         with closing(_reported(file, "read", report)) as parts:
-            yield SavedState(with_entries(), values_folder, parts, recipients)
+            yield SavedState(with_entries(), values_folder, parts, *inherited)
 
 
 @contextmanager
@@ -182,6 +203,33 @@ def _intact_state(
             else:
                 yield file, point
                 return
+
+
+def _logged_keep_s(point: RestorePoint, secret: str | bytes | None) -> float | None:
+    """Return the retention period in the newest log, if that is newer than the point's state.
+
+    The log may be later than the point, so a bad one must not prevent the restore.
+    """
+    for folder, file in islice(_later_logs(point), _MAX_RETENTION_READS):
+        origin = credentials_of(folder.island, secret).under(folder.republic)
+        with suppress(StorageError, NotAdmitted):
+            for _, found in read_logs([file], last_parts_only=True):
+                if isinstance(found, LogFile) and (keep_s := found.about.get("keep_s")):
+                    _check_signature(origin, LOG, found)
+                    return float(keep_s)
+    return None
+
+
+def _later_logs(point: RestorePoint) -> Iterator[tuple[ArchiveFolder, ArchiveFile]]:
+    """Yield the archive's logs that were started after the point's state, newest first."""
+    for folder in reversed(folders(point.url)):
+        has_state = point.state.url.startswith(f"{folder.url}/")
+        listed = point.folder_files if has_state else files(folder)
+        for file in sorted(listed, key=lambda file: (file.launch, file.at), reverse=True):
+            if file == point.state:
+                return
+            if file.kind == LOG:
+                yield folder, file
 
 
 def _origin_of(file: BackupFile, secret: str | bytes | None) -> Credentials:

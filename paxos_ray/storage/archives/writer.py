@@ -104,14 +104,15 @@ class ArchiveEnd(NamedTuple):
 class FileOptions(NamedTuple):
     """The information that a writer needs to encode its files.
 
-    This is the encryption, the island's current feature level, and the large values referenced by
-    the state and by each entry.
+    This is the encryption, the island's current feature level, the large values referenced by the
+    state and by each entry, and the retention period that a restore inherits.
     """
 
     encryption: Encryption | None = None
     level: Callable[[], int] = lambda: LEVEL
     state_values: Callable[[], Iterable[Content]] = tuple
     entry_values: Callable[[Entry], Iterable[Content]] = lambda _: ()
+    keep_s: float | None = None
 
 
 def next_number(all_folders: Sequence[ArchiveFolder]) -> int:
@@ -385,6 +386,7 @@ class ArchiveWriter:
             "after": after,
             "position": self._times[-1][0],
             "times": [(*at, time.isoformat()) for at, time in self._times if at > after],
+            "keep_s": self._options.keep_s,
         }
         if framing is None:
             draft.write(seal(rows))
@@ -423,6 +425,7 @@ class ArchiveWriter:
                 file = file_at(folder, until, datetime.now(UTC), span, self._writer, kind)
             origin = self._island, self._republic, file.position
             about = about_state(origin, bool(until), framing, lambda: values)
+            about["keep_s"] = self._options.keep_s
             draft.finish(about, lambda text: self._sign(KIND.name, text))
 
     # -- deleting ----------------------------------------------------------------------------
