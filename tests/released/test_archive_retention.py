@@ -22,7 +22,7 @@ island.shutdown()
 
 def test_the_releases_take_turns_on_one_archive(tmp_path, monkeypatch):
     archive = tmp_path / "archive"
-    monkeypatch.setattr("paxos_ray.embedding.server.LEVEL", 22)  # so that 0.18 can follow
+    monkeypatch.setattr("paxos_ray.citizen.kept_level.LEVEL", 22)  # so that 0.18 can follow
 
     def sell_in_0_18(folder):
         command = [sys.executable, "-c", SELL, tmp_path / folder, archive]
