@@ -380,7 +380,7 @@ class ArchiveWriter:
         framing = framing_at(self._options.level(), self._options.encryption)
         draft = ContainerWriter(content, kind, framing)
         rows, failed = tuple(self._rows[first:]), dumps(self._failed[first:])
-        about = {
+        about: dict[str, object] = {
             "island": self._island,
             "republic": self._republic,
             "after": after,
