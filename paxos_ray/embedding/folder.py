@@ -188,8 +188,8 @@ def check_filesystem(directory: str, sync: bool) -> None:
         if kind in MEMORY:
             raise StorageError(
                 directory,
-                f"this is in memory ({kind}): use a folder on a disk, or storage_sync=False if the "
-                "island only needs to outlive its process",
+                f"this is in memory ({kind}): use a folder on a disk. If the island only needs to "
+                "outlive its process, use the temporary directory, or storage_sync=False",
             )
         text = f"{IN_CONTAINER}: {directory} ({kind}). Use a disk or a volume"
         warnings.warn(text, NotStored, stacklevel=3)
