@@ -44,6 +44,8 @@ from paxos_ray.machines.classes.running_method import refuse_nested_call
 from paxos_ray.machines.context import current_context
 from paxos_ray.machines.errors import Malformed, step_erased
 from paxos_ray.machines.level import OLDEST_SERVED
+from paxos_ray.machines.standard.declarations import declaration_of
+from paxos_ray.machines.standard.roles import Ends
 from paxos_ray.machines.values.sizes import MAX_NAME_LENGTH
 from paxos_ray.retry import spawn
 from paxos_ray.wire import calls
@@ -203,7 +205,7 @@ class Client(IslandClient):
         weight = weigh(operation)
         if weight > MAX_NAME_LENGTH or len(operation[0]) > MAX_NAME_LENGTH:
             check_sizes(operation, weight)
-        if not self.flow_control.enter(weight):
+        if not self.flow_control.enter(weight) and not self._admit_release(operation, weight):
             self.flow_control.wait(weight, patience_s)
         return self._write_admitted(operation, weight)
 
@@ -215,9 +217,17 @@ class Client(IslandClient):
         weight = weigh(operation)
         if weight > MAX_NAME_LENGTH or len(operation[0]) > MAX_NAME_LENGTH:
             check_sizes(operation, weight)
-        if not self.flow_control.enter(weight):
+        if not self.flow_control.enter(weight) and not self._admit_release(operation, weight):
             await self.flow_control.wait_async(weight, patience_s)
         return self._write_admitted(operation, weight)
+
+    def _admit_release(self, operation: Operation, weight: int) -> bool:
+        """Admit a call if it ends a grant or a wait, since the pending calls may depend on that."""
+        role = declaration_of(operation[1]).role
+        is_release = role.is_cleanup and role.ends is Ends.FIRST_ARGUMENT
+        if is_release:
+            self.flow_control.force(weight)
+        return is_release
 
     def _write_admitted(self, operation: Operation, weight: int) -> Response[Any]:
         response: Response[Any] = Response(weight)

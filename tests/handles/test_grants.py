@@ -157,7 +157,11 @@ def test_a_holder_is_still_told_after_a_failed_release(island, kind, monkeypatch
 
 @each_kind
 @pytest.mark.parametrize("ending", ["rejected", "cancelled"])
-def test_a_holder_is_still_told_after_a_release_that_was_never_sent(island, kind, ending):
+def test_a_holder_is_still_told_after_a_release_that_was_never_sent(
+    island, kind, ending, monkeypatch
+):
+    # Releases need no capacity, but a wait for it is the simplest way to interrupt one.
+    monkeypatch.setattr(type(island._client), "_admit_release", lambda *_: False)
     handle = kind.of(island)
     calls = []
     getattr(handle, kind.acquire)(on_lost=lambda: calls.append("lost"))

@@ -289,3 +289,14 @@ def test_a_lease_expires_if_its_waiters_event_loop_was_closed(embedded):
     loop.run_forever()
     loop.close()
     assert lock.acquire(timeout_s=SOON_S) == 2
+
+
+@each_kind
+def test_a_release_does_not_wait_for_the_backlog(embedded, kind):
+    """The calls in the backlog may be waiting for this grant."""
+    handle = handle_of(embedded, kind)
+    number = number_of(wait_of(handle)(**KEPT))
+    with full_backlog(handle.client):
+        getattr(handle, RELEASES[kind]).options(overload="raise")(number)
+    assert not is_held(handle, number)
+    until(lambda: handle.client.flow_control.calls == 0)
