@@ -53,10 +53,10 @@ def blocks(language: str) -> list[str]:
 
 
 @contextmanager
-def command(island: str, folder: Path, port: int) -> Iterator[int]:
+def command(island: str, folder: Path, port: int, is_stored: bool = True) -> Iterator[int]:
     """Run the guide's command on Ray, yield its port, and kill it."""
     _, *words = shlex.split(blocks("sh")[0].replace("shop", island).replace("--embed state", ""))
-    words += ["--method=answer", f"--port={port}", "--storage=state"]
+    words += ["--method=answer", f"--port={port}", *["--storage=state"] * is_stored]
     words += [f"--address={ray.get_runtime_context().gcs_address}"]
     program = [sys.executable, "-m", "paxos_ray.cli", *words]
     with subprocess.Popen(program, cwd=folder, stdout=subprocess.PIPE, text=True) as server:
@@ -130,7 +130,7 @@ def test_the_command_continues_after_a_restore(name: str, tmp_path: Path) -> Non
 
     (tmp_path / "orders.py").write_text(MODULE + ANSWER)
     island = paxos_ray.launch(name, citizens=1)
-    with command(name, tmp_path, 0) as port:
+    with command(name, tmp_path, 0, is_stored=False) as port:
         assert add("first").json() == 1
         backup = island.backup(tmp_path / "backup")
         island.shutdown()
