@@ -25,6 +25,7 @@ from paxos_ray.storage.file import Damaged
 from paxos_ray.storage.page_source import PAGE_BYTES
 from paxos_ray.storage.page_sums import RESERVE_OFFSET
 from paxos_ray.storage.wal import frames_in
+from paxos_ray.system import PROC
 from paxos_ray.system_files import sync_to_disk
 
 FORMAT: Final = 1
@@ -68,7 +69,7 @@ class ExpectedPages:
         self._folder: int | None = None
         if not _is_utf8(self.vfs_path):  # only Linux allows such a path
             self._folder = os.open(self.vfs_path.parent, os.O_RDONLY)
-            self.vfs_path = Path(f"/proc/self/fd/{self._folder}", self.vfs_path.name)
+            self.vfs_path = PROC / f"self/fd/{self._folder}" / self.vfs_path.name
         self._descriptor = descriptor
         self._sync = sync
         self._sums = array("I")
