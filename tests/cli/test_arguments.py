@@ -97,7 +97,7 @@ def test_a_command_passes_its_timeout_on(
 
     monkeypatch.setattr(islands.cluster, "running", lambda address: nullcontext())
     monkeypatch.setattr(islands.secret, "attach", lambda name: Silent())
-    ran = program(command, "shop", "--timeout", 7)
+    ran = program(command, "shop", "--timeout", 7, *["--yes"] * (command == "shutdown"))
     assert (ran.code, ran.out) == (5, "")
     assert "nobody answers, within 7 s" in ran.err
 
