@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 import paxos_ray
-from paxos_ray import InvalidArgument, context, step, workflow
+from paxos_ray import InvalidArgument, InvalidArguments, context, step, workflow
 from paxos_ray.client import program_waits
 from paxos_ray.durable.context import ActorContext
 from paxos_ray.durable.runtime.program_stop import stop_of
@@ -127,12 +127,13 @@ def test_handles_are_equal_only_within_a_folder(orders, other, tmp_path):
         assert (attached.run("ann", "a") in {orders.run("ann", "a")}) is is_equal
 
 
-def test_a_replicated_class_warns_about_the_other_folder(embed, other, tmp_path, caplog):
+def test_a_replicated_class_rejects_the_other_folder(embed, other, tmp_path, caplog):
     holder = embed().deploy("holder", Holder)
     holder.keep(shop_at(tmp_path / "state").counter("sent"))
     assert not caplog.text
-    holder.keep(shop_at(other).counter("sent"))
-    assert str(other) in caplog.text
+    with pytest.raises(InvalidArguments) as refusal:
+        holder.keep(shop_at(other).counter("sent"))
+    assert str(other) in str(refusal.value)
 
 
 def test_a_rejected_workflow_stays_rejected_in_a_retry(orders, other):
