@@ -14,6 +14,7 @@ from textwrap import dedent
 
 import pytest
 
+from paxos_ray import __version__
 from tests.released.installed import ROOT, unpacked
 
 pytestmark = pytest.mark.slow
@@ -173,11 +174,12 @@ class Programs:
     def later(self, code, source=SHOP, **options):
         return self.run(code, source, self.next, **options)
 
-    def follow(self, error, release):
-        """Run the commands in an error message."""
+    def follow(self, error):
+        """Run the commands in an error message, with the release that it names."""
+        assert f"paxos_ray {__version__}," in error
         (commands,) = re.findall("`(.*)`", error)
         subprocess.run(
-            commands, shell=True, check=True, cwd=self.folder, env=self.environment(release)
+            commands, shell=True, check=True, cwd=self.folder, env=self.environment(None)
         )
 
     def files(self, name):
@@ -304,7 +306,7 @@ def test_a_killed_island_needs_a_clean_stop(programs, release):
     error = programs.later("failure(embed)", start="")
     assert re.match(r"StorageError.*only Python 3\.\d+ can repeat", error)
     assert programs.files("data") == before
-    programs.follow(error, release)
+    programs.follow(error)
     assert programs.later('island.deploy("stock", Shop).add("a")') == 4
 
 
@@ -316,7 +318,7 @@ def test_calls_in_an_archive_or_backup_need_a_new_backup(programs, source):
     error = programs.later(f'failure(embed, storage="new", from_backup="{source}")', start="")
     assert re.match(r"StorageError.*only Python 3\.\d+ can repeat", error)
     assert programs.files("archive") == before
-    programs.follow(error, None)
+    programs.follow(error)
     start = 'embed(storage="new", from_backup="shop-restored.backup")'
     code = 'island.get("stock").add("a"), island.release()'
     assert programs.later(code, start=start) == (6, True)
