@@ -251,7 +251,7 @@ def test_a_reader_that_connects_during_a_commit_is_not_refused(checkpointed, mon
         is_waiting.wait()
         add(*arguments)
 
-    state.file._close_idle()
+    assert not state.file._idle_checking
     monkeypatch.setattr(expected, "commit_lock", Lock())
     monkeypatch.setattr(expected, "_add", add_late)
     with ThreadPoolExecutor(1) as pool:
