@@ -50,7 +50,8 @@ class KeptLease:
         granted_word: str,
     ) -> None:
         self._client = handle.client.core  # a task's own reference would keep its session open
-        self._kind, self._name = handle.machine.kind, handle.name
+        self._kind = handle.machine.kind
+        self._name = handle.name
         self._lease_ms = lease_ms
         self._confirm = None if confirm is None else confirm._method  # noqa: SLF001 - for handles
         self._granted_word = granted_word

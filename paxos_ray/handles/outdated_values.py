@@ -80,7 +80,8 @@ class Comparison:
     """Checks a call to a method for which `is_comparison` is true."""
 
     def __init__(self, client: Client, operation: Operation, value_type: ValueType) -> None:
-        self._client, self._type = client, value_type
+        self._client = client
+        self._type = value_type
         self._name, method, arguments = operation
         self._kind = method.partition(".")[0]
         self.is_checked_after = method in ("set.contains", "map.compare_and_set")
@@ -113,12 +114,13 @@ class Comparison:
         if read.error is not None or (result := read.result()) is None:
             return  # the call itself reports the error
         is_set = self._kind == "set"
+        _, _, (key, *_) = query
         for stored in result[0] if is_set else result[:1]:
             try:
                 current = self._type.encode(self._type.decode(stored), "the value")
             except PaxosError:  # it equals no valid value
                 continue
-            matters = is_set or any(same(current, value) for value in self._compared[query[2][0]])
+            matters = is_set or any(same(current, value) for value in self._compared[key])
             if matters and not same(current, stored):
                 self._sample.pause = None
                 text = _REFUSAL + _REWRITES[self._kind]

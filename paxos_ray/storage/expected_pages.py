@@ -83,7 +83,7 @@ class ExpectedPages:
             self._folder = None
 
     def load(self, db: apsw.Connection) -> None:
-        """Read the stored checksums, and add those of the commits in the write-ahead log."""
+        """Read the stored checksums, and update them from the write-ahead log's commits."""
         self.forget()
         frames = self._frames()[: max(0, _committed_frames(db))]
         with suppress(FileNotFoundError):

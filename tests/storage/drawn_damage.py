@@ -3,7 +3,7 @@ start, or each of its reads and copies must be right or fail.
 
 python -m tests.storage.drawn_damage FIRST END [--lost-writes]
 
-With `--lost-writes`, one page of the state file is that of the checkpoint before.
+With `--lost-writes`, one page of the state file is from the previous checkpoint.
 """
 
 import gc

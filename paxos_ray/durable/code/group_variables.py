@@ -112,7 +112,7 @@ class SharedEnvironment:
 
 
 def overridden(names: Iterable[str]) -> list[str]:
-    """Return those of the `missing` variables that another group's env file has set."""
+    """Return the `missing` variables that another group's env file has set."""
     return [name for name in names if _current_assignment(name) is not None]
 
 
