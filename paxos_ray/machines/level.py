@@ -377,6 +377,8 @@ class Feature:
     """A step's attempt can leave notes about its calls for later attempts."""
     TURN_KEYS: Final = 23
     """A method's calls have automatic idempotency keys."""
+    LARGE_CALLS: Final = 23
+    """An actor's call can have large arguments, and its stored reply can be a large value."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
 
