@@ -287,6 +287,14 @@ class Client(IslandClient):
             await self.flow_control.wait_async(weight, patience_s)
         return self._read_admitted(query, weight, consistency)
 
+    def read_unthrottled(
+        self, query: Operation, consistency: Consistency = "linearizable"
+    ) -> Response[Any]:
+        """Like `read`, but ignores the backlog. The caller must limit its own calls."""
+        weight = weigh(query)
+        self.flow_control.force(weight)
+        return self._read_admitted(query, weight, consistency)
+
     def _read_admitted(
         self, query: Operation, weight: int, consistency: Consistency
     ) -> Response[Any]:

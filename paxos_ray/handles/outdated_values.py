@@ -2,7 +2,7 @@
 
 The island compares stored forms. Once a model has a new field with a default, an old value reads
 as equal to a new one but is stored differently. The result of a comparison does not show that, so
-the client reads the stored values: a set's oldest members, or a map's compared keys.
+the client reads the stored values: a set's members, page by page, or a map's compared keys.
 """
 
 from contextlib import suppress
@@ -24,8 +24,10 @@ from paxos_ray.wire.errors import PaxosError
 if TYPE_CHECKING:
     from paxos_ray.handles.value_type import ValueType
 
-_SAMPLE: Final = (100, 0, 64 << 10)  # the arguments of `Set.page`
-_INTERVAL_S: Final = 60.0
+_PAGE_MEMBERS: Final = 1_000
+_PAGE_BYTES: Final = 256 << 10
+_PAGE_INTERVAL_S: Final = 1.0
+_INTERVAL_S: Final = 60.0  # after the last page
 
 _REFUSAL: Final = (
     "the {kind} {name!r} contains a value that another version of {of} stored, such as one with "
@@ -69,6 +71,7 @@ class _Sample:
     """What this process knows about one set and value type."""
 
     pause: Deadline | None = None  # until the next check, or None unless the last one passed
+    cursor = 0  # of the next page. It stays at the last page, which new members follow
 
 
 @lru_cache(maxsize=4096)
@@ -99,20 +102,19 @@ class Comparison:
         """Return the queries for `check`. A set that has passed is rechecked in the background."""
         if self._kind == "map" or not self._compared:
             return [(self._name, "map.entry", (key,)) for key in self._compared]
-        query = self._name, "set.page", _SAMPLE
+        query = self._name, "set.page", (_PAGE_MEMBERS, self._sample.cursor, _PAGE_BYTES)
         if (pause := self._sample.pause) is None:
             return [query]
         if pause.expired:
-            with suppress(PaxosError):  # the next call tries again
-                read = self._client.read(query, 0)
-                self._sample.pause = Deadline(_INTERVAL_S)
-                after(read, partial(self._recheck, query, read))
+            self._sample.pause = Deadline(_INTERVAL_S)
+            read = self._client.read_unthrottled(query)
+            after(read, partial(self._recheck, query, read))
         return []
 
     def check(self, query: Operation, read: Response[Any]) -> None:
-        """Raise `UnreadableValue` if a finished query has found an outdated value."""
-        if read.error is not None or (result := read.result()) is None:
-            return  # the call itself reports the error
+        """Raise `UnreadableValue` if a finished query found an outdated value, or its own error."""
+        if (result := read.result()) is None:
+            return
         is_set = self._kind == "set"
         _, _, (key, *_) = query
         for stored in result[0] if is_set else result[:1]:
@@ -126,21 +128,23 @@ class Comparison:
                 text = _REFUSAL + _REWRITES[self._kind]
                 names = {"kind": self._kind, "name": self._name, "of": self._type.name}
                 raise UnreadableValue(text.format(**names), stored)
-        self._sample.pause = Deadline(_INTERVAL_S)
+        if is_set:
+            members, cursor = result
+            self._sample.cursor = cursor or (self._sample.cursor if members else 0)
+            self._sample.pause = Deadline(_PAGE_INTERVAL_S if cursor else _INTERVAL_S)
 
     def _recheck(self, query: Operation, read: Response[Any]) -> None:
-        with suppress(UnreadableValue):  # the next call raises it
+        with suppress(PaxosError):  # a later call checks the same page
             self.check(query, read)
 
     def check_after(self, call: Response[Any], consistency: Consistency) -> Response[Any]:
         """Return a response like `call` that, if the result is False, also waits for `check`."""
 
         def examine() -> None:
-            with suppress(PaxosError):  # the backlog is full
-                if call.error is None and not call.result() and (queries := self.queries()):
-                    read = self._client.read(queries[0], 0, consistency)
-                    check = partial(self.check, queries[0], read)
-                    return after(read, partial(relay.finish, check), relay)
+            if call.error is None and not call.result() and (queries := self.queries()):
+                read = self._client.read_unthrottled(queries[0], consistency)
+                check = partial(self.check, queries[0], read)
+                return after(read, partial(relay.finish, check), relay)
             return relay.finish()
 
         if not self._compared:

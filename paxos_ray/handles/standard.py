@@ -384,7 +384,7 @@ class _TypedCall[**P, R](StandardCall[P, R]):
 
 @contextmanager
 def _awaiting_check(read: Response[Any]) -> Iterator[None]:
-    """Wrap a wait for a comparison's query. The call itself reports the query's error, if any."""
+    """Wrap a wait for a comparison's query. `Comparison.check` raises the query's own error."""
     try:
         yield
     except (PaxosError, TimeoutError) as error:

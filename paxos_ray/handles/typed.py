@@ -116,11 +116,11 @@ class CheckedResponse(Response[Any]):
         self._call = call
 
     def finish(self, check: Callable[[], object] = lambda: None) -> None:
-        """Complete like the finished call, unless `check` raises `UnreadableValue`."""
+        """Complete like the finished call, unless `check` raises."""
         error = self._call.error
         try:
             check()
-        except UnreadableValue as refusal:
+        except Exception as refusal:  # noqa: BLE001 - the caller raises it
             error = refusal
         self.note_refusal(self._call.is_refused)
         if error is None:

@@ -7,8 +7,9 @@ from itertools import count
 import pytest
 from pydantic import BaseModel
 
-from paxos_ray import NoQuorum, TimedOut, UnreadableValue
+from paxos_ray import NoQuorum, Overloaded, TimedOut, UnreadableValue
 from paxos_ray.client.client import Client
+from paxos_ray.client.flow_control import FlowControl
 from paxos_ray.client.response import Response
 from paxos_ray.handles import outdated_values
 from paxos_ray.handles.standard import StandardCall
@@ -210,3 +211,57 @@ def test_a_comparison_continues_after_an_outage(paxos_island, monkeypatch, name)
     assert woken == [write.interruption]
     write.set_result(False)
     assert response.result(60) is False
+
+
+def test_a_running_program_checks_every_member_in_time(paxos_island, monkeypatch, name):
+    monkeypatch.setattr(outdated_values, "_INTERVAL_S", 0)
+    monkeypatch.setattr(outdated_values, "_PAGE_INTERVAL_S", 0)
+    monkeypatch.setattr(outdated_values, "_PAGE_MEMBERS", 10)
+    tags = paxos_island.set(name, of=Tag)
+    tags.add_many([Tag(name=str(number)) for number in range(150)])
+    for _ in range(40):  # past the end of the set
+        assert not tags.remove(A)
+    paxos_island.set(name).add({"name": "a"})
+
+    def is_refused():
+        try:
+            return tags.remove(A)
+        except UnreadableValue:
+            return True
+
+    until(is_refused)
+    with pytest.raises(UnreadableValue) as refusal:
+        tags.remove(A)
+    rewrite(paxos_island, refusal)
+    assert tags.remove(A)
+
+
+def test_a_full_backlog_does_not_skip_the_check(paxos_island, monkeypatch, name):
+    paxos_island.map(name, of=OldTag).put("k", OldTag(name="a"))
+    write = Response()
+    with monkeypatch.context() as patch:
+        patch.setattr(Client, "write", lambda *_: write)
+        response = paxos_island.map(name, of=Tag).compare_and_set.remote("k", A, B)
+    with monkeypatch.context() as patch:
+        patch.setattr(FlowControl, "enter", lambda *_: False)
+        patch.setattr(FlowControl, "_admit", lambda _: None)
+        write.set_result(False)
+    with pytest.raises(UnreadableValue):
+        response.result(60)
+
+
+@pytest.mark.parametrize("method", ["add", "contains"])
+def test_a_failed_check_gives_no_result(paxos_island, monkeypatch, name, method, call):
+    paxos_island.set(name, of=OldTag).add(OldTag(name="a"))
+    real = Client._queue_query
+
+    def queue_query(self, query, response, consistency):
+        if query[1] != "set.page":
+            return real(self, query, response, consistency)
+        self.flow_control.leave(response.weight, 1)
+        return response.set_error(Overloaded("too busy"))
+
+    monkeypatch.setattr(Client, "_queue_query", queue_query)
+    with pytest.raises(Overloaded):
+        call(getattr(paxos_island.set(name, of=Tag), method), A)
+    assert paxos_island.set(name).size() == 1
