@@ -225,7 +225,8 @@ def record_storage(directory: str, has_island: bool) -> None:
     """Record in Ray's key-value store whether an island is stored in this directory."""
     from ray.experimental.internal_kv import _internal_kv_put
 
-    _internal_kv_put(_storage_key(directory), b"1" if has_island else b"0", True)
+    for key in _storage_keys(directory):
+        _internal_kv_put(key, b"1" if has_island else b"0", True)
 
 
 @uses_private_ray(_TRACK_STORAGE, _skip)
@@ -233,11 +234,14 @@ def is_storage_recorded(directory: str) -> bool | None:
     """Return whether `record_storage` last recorded an island there, or None if Ray cannot tell."""
     from ray.experimental.internal_kv import _internal_kv_get
 
-    return bool(_internal_kv_get(_storage_key(directory)) == b"1")
+    resolved, given = map(_internal_kv_get, _storage_keys(directory))
+    return bool((resolved or given) == b"1")
 
 
-def _storage_key(directory: str) -> bytes:
-    return b"paxos_ray:stored-1:" + directory.encode(errors="surrogateescape")
+def _storage_keys(directory: str) -> list[bytes]:
+    """Return the keys of the resolved and the given path. Another node may lack the same links."""
+    paths = os.path.realpath(directory), directory
+    return [b"paxos_ray:stored-1:" + os.fsencode(path) for path in paths]
 
 
 class _NoActor:

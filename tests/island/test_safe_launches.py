@@ -86,3 +86,12 @@ def test_an_island_whose_directory_vanished_does_not_start_empty(name, tmp_path,
     launch(name, 1, storage=storage, create=True).shutdown()
     paxos_ray.erase(name, storage)
     assert launch(name, 1, storage=storage).counter("sold").value() == 0
+
+    (link := tmp_path / "link").symlink_to(storage)
+    launch(name, get_if_exists=True).shutdown()
+    shutil.rmtree(storage / name)
+    with pytest.raises(MissingFiles, match="create=True"):
+        launch(name, 1, storage=link)
+    launch(name, 1, storage=storage, create=True).shutdown()
+    paxos_ray.erase(name, link)
+    assert launch(name, 1, storage=storage).counter("sold").value() == 0
