@@ -379,6 +379,8 @@ class Feature:
     """A method's calls have automatic idempotency keys."""
     LARGE_CALLS: Final = 23
     """An actor's call can have large arguments, and its stored reply can be a large value."""
+    PACKED_ITEMS: Final = 23
+    """A turn's large item changes are stored in large values, and the log has only pointers."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
 
