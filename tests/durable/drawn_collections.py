@@ -45,10 +45,18 @@ def shown(value):
         return [shown(each) for each in value]
     return value
 
+def take(items, indexes):
+    return [items[index] for index in indexes] if type(items) is list else items.take(indexes)
+
+def get_many(table, keys):
+    if type(table) is dict:
+        return list({{key: table[key] for key in keys if key in table}}.items())
+    return list(table.get_many(keys).items())
+
 def run(self, steps, **names):
     results = []
     for step in steps:
-        scope = dict(names, s=self, note=note, UUID=uuid.UUID, r=None)
+        scope = dict(names, s=self, note=note, take=take, get_many=get_many, UUID=uuid.UUID, r=None)
         try:
             exec(step, scope)
         except (LookupError, ValueError) as error:
@@ -74,6 +82,7 @@ FIELDS = "marks: list; text: str", "text: str; marks: list"
 READS = (
     *("r = s.a[{i}]", "r = s.a[{slice}]", "r = list(reversed(s.a))[:3]", "r = s.d[{k}]"),
     *("r = {k} in s.d", "r = keys(s.d)", "r = s.d.get({k})", "r = {v} in s.a"),
+    *("r = take(s.a, {indexes})", "r = get_many(s.d, [{k}, *{indexes}])"),
 )
 WRITES = (
     *("s.a.append({v})", "s.a.extend({many})", "s.a += {many}", "s.a.insert({i}, {v})"),
@@ -98,6 +107,7 @@ def draw_step(random, templates):
     return random.choice(templates).format(
         i=index(),
         n=n,
+        indexes=[random.randint(-6, 6) for _ in range(random.randrange(6))],
         k=random.choice((index(), index(), repr("ab~\0é"[n % 5]), f"UUID(int={n % 3})")),
         v=f"note({n}, {size})",
         many=f"[note(each, {size}) for each in range({random.choice((0, 2, 20))})]",
@@ -173,6 +183,7 @@ class Comparison:
         self._code = release_of(0)
         self._model = Model()
         self._release = 0
+        self._migrations = []
         self._cache_bytes = self._random.choice((1, 200_000, 256 << 20))
         self._deploy()
 
@@ -218,10 +229,10 @@ class Comparison:
     def _deploy(self):
         self._release += 1
         module = release_of(self._release)
-        migrate = {}
         if self._release > 1 and self._random.random() < 0.5:
-            migrate[f"mark_{self._release}"] = module.mark_all
+            self._migrations.append(f"mark_{self._release}")
             self._code.mark_all(self._model)
+        migrate = dict.fromkeys(self._migrations, module.mark_all)
         options = {"hosts": 1, "cache_bytes": self._cache_bytes, "migrate": migrate or None}
         self._world.island.actors("books", module.Book, progress=False, **options)
 

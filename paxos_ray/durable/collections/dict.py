@@ -116,6 +116,25 @@ class DurableDict[K: ActorKey, V](DurableCollection, MutableMapping[K, V]):
         self.update(other)
         return self
 
+    def get_many(self, keys: Iterable[K]) -> dict[K, V]:
+        """Return the values of these keys, fetching the ones that are not cached together.
+
+        Looking up the keys one by one waits for the island once for each key that the host has not
+        cached.
+
+        Args:
+            keys: The keys to look up.
+
+        Returns:
+            A plain `dict` with the keys that exist, in the order given.
+
+        Raises:
+            InvalidArgument: `keys` is a single string.
+        """
+        if isinstance(keys, str):
+            raise InvalidArgument(f"get_many takes several keys: write get_many([{keys!r:.80}])")
+        return self._get_many({encoded: key for key in keys if (encoded := _encoded(key))})
+
     def scan(
         self, prefix: str | None = None, *, after: K | None = None, reverse: bool = False
     ) -> Iterator[K]:
@@ -182,13 +201,12 @@ class DurableDict[K: ActorKey, V](DurableCollection, MutableMapping[K, V]):
 
     def _find(self, key: object) -> str | None:
         """Return the encoded key, or None if the key does not exist."""
-        try:
-            number: Any = key  # as in a dict, 1.0 and True find the key 1
-            is_whole = type(key) is not str and isinstance(key, Number) and int(number) == number
-            encoded = encode_key(int(number) if is_whole else key)
-        except InvalidArgument, ArithmeticError, TypeError, ValueError:
-            return None
-        return encoded if self._table.exists(encoded) else None
+        encoded = _encoded(key)
+        return encoded if encoded and self._table.exists(encoded) else None
+
+    @atomic
+    def _get_many(self, keys: dict[str, K]) -> dict[K, V]:
+        return {keys[encoded]: value for encoded, value in self._table.get_many(keys).items()}
 
     @atomic
     def _first_key(self, start: str, end: str, reverse: bool) -> str | None:
@@ -201,6 +219,16 @@ class DurableDict[K: ActorKey, V](DurableCollection, MutableMapping[K, V]):
             yield key
             if self._length != length:
                 raise RuntimeError("the DurableDict changed size during iteration: use scan()")
+
+
+def _encoded(key: object) -> str | None:
+    """Encode a key for a lookup. Returns None if no `DurableDict` could contain it."""
+    try:
+        number: Any = key  # as in a dict, 1.0 and True find the key 1
+        is_whole = type(key) is not str and isinstance(key, Number) and int(number) == number
+        return encode_key(int(number) if is_whole else key)
+    except InvalidArgument, ArithmeticError, TypeError, ValueError:
+        return None
 
 
 class _View:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from typing import Any, SupportsIndex, final, overload
 
 from paxos_ray.durable.collections.base import DurableCollection, atomic
+from paxos_ray.durable.collections.table import Expected
 from paxos_ray.machines.actors.schema.item_rows import after
 from paxos_ray.machines.actors.schema.keys import encode_key
 
@@ -59,7 +60,7 @@ class DurableList[T](DurableCollection, MutableSequence[T]):
 
     Reading an item from the island blocks the whole turn, including the other tasks of an `async`
     method. `len`, `append`, `clear`, and deleting a slice at either end need no reads. Loaded items
-    stay in the host's cache (`cache_bytes`), and one actor can occupy at most a quarter of it.
+    stay in the host's cache (`cache_bytes`), and one actor can occupy at most half of it.
 
     During a turn, however, every mutable item that the method has used stays in memory, because the
     host pickles it at the end to detect changes. To process millions of mutable items, spread the
@@ -148,6 +149,20 @@ class DurableList[T](DurableCollection, MutableSequence[T]):
 
     def __radd__(self, other: list[T]) -> list[T]:
         return other + self.copy()
+
+    def take(self, indexes: Iterable[SupportsIndex]) -> list[T]:
+        """Return the items at these indexes, fetching the ones that are not cached together.
+
+        The result is the same as `[self[index] for index in indexes]`, which waits for the island
+        once for each item that the host has not cached.
+
+        Args:
+            indexes: The indexes, such as a list or a NumPy array. They may be negative or repeated.
+
+        Raises:
+            IndexError: An index is out of range.
+        """
+        return self._take(list(indexes))
 
     @atomic
     def append(self, value: T) -> None:
@@ -273,14 +288,19 @@ class DurableList[T](DurableCollection, MutableSequence[T]):
             is_last = index == self._length - 1
             reverse = is_last or table.has_loaded(self._key(index + 1))
             last = 0 if reverse else self._length - 1
-            is_all_needed = False
+            expected = Expected.ONE
         else:
             reverse = needed.step < 0
             last = needed[-1]
-            is_all_needed = abs(needed.step) == 1
+            expected = Expected.ALL if abs(needed.step) == 1 else Expected.SOME
         low, high = sorted((key, self._key(last)))
-        table.read(low, after(high), reverse, is_all_needed)
+        table.read(low, after(high), reverse, expected)
         return key
+
+    @atomic
+    def _take(self, indexes: list[SupportsIndex]) -> list[T]:
+        keys = [self._key(self._checked(index)) for index in indexes]
+        return list(map(self._table.get_many(keys).__getitem__, keys))
 
     @atomic
     def _set(self, index: SupportsIndex, value: T) -> None:

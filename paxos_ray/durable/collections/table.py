@@ -4,9 +4,13 @@ Between turns, items are kept only as pickles. A turn therefore has to compare o
 unpickled, and an item behaves the same whether or not its actor was reloaded.
 """
 
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+from itertools import batched
 from typing import Any, Final, NamedTuple, Protocol
 
+from paxos_ray.durable.collections.keys_request import KeysRequest
 from paxos_ray.durable.collections.ranges import Ranges
 from paxos_ray.machines.actors.schema.item_rows import (
     END,
@@ -15,17 +19,31 @@ from paxos_ray.machines.actors.schema.item_rows import (
     KeyRange,
     PageRequest,
     StoredItem,
+    after,
     size_of,
 )
 from paxos_ray.machines.paging.paged_map import Pages
 from paxos_ray.machines.values.paged_snapshot import Fields
 from paxos_ray.machines.values.scalar_types import ATOMS
 
+KEY_PAGE_BYTES: Final = 2 << 10
+"""The page size for a turn's first random key. It doubles with each, up to `FIRST_PAGE_BYTES`."""
+
 FIRST_PAGE_BYTES: Final = 16 << 10
 MAX_PAGE_BYTES: Final = 1 << 20
 """The page size doubles with each sequential read, up to this limit."""
 
+KEYS_PER_READ: Final = 1_000
+
 _UNSTORED: Final = 0, b""  # placeholder `StoredItem` for a key added in this turn
+
+
+class Expected(Enum):
+    """How many of a range's items a turn is expected to use."""
+
+    ONE = auto()
+    SOME = auto()
+    ALL = auto()
 
 
 class ItemSource(Protocol):
@@ -66,8 +84,8 @@ class ItemTable:
     """
 
     __slots__ = (
-        *("_freed_bytes", "_known", "_last_page", "_removed", "_rows", "_rows_bytes"),
-        *("has_outdated", "is_stored", "number", "source", "touched", "unused_from"),
+        *("_freed_bytes", "_key_page_bytes", "_known", "_last_page", "_removed", "_rows"),
+        *("_rows_bytes", "has_outdated", "is_stored", "number", "source", "touched", "unused_from"),
     )
 
     def __init__(self, source: ItemSource | None = None, number: int = 0) -> None:
@@ -85,6 +103,7 @@ class ItemTable:
         self._removed = Ranges()  # ranges removed by this turn
         self._rows_bytes = 0
         self._freed_bytes = 0  # estimated size of the items removed by this turn
+        self._key_page_bytes = KEY_PAGE_BYTES
         # The last request, with the range that was actually returned.
         self._last_page = PageRequest(number, END, END, reverse=False, limit_bytes=0)
         if source is None:
@@ -104,7 +123,7 @@ class ItemTable:
         if key in self._rows:
             return True
         if key not in self._known:
-            self.read(key, END)
+            self.read(key, END, expected=Expected.ONE)
         return key in self._rows
 
     def first(self, start: str, end: str, reverse: bool = False) -> str | None:
@@ -142,6 +161,15 @@ class ItemTable:
             self.touched[key] = value
         return value
 
+    def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Return the values of those keys that exist, reading the missing ones together."""
+        values = {}
+        for batch in batched(keys, KEYS_PER_READ, strict=False):
+            self._read_keys(batch)
+            # Loading an item's class can trim the table, in which case `exists` reads again.
+            values.update({key: self.get(key) for key in batch if self.exists(key)})
+        return values
+
     def set(self, key: str, value: Any) -> None:
         """Set the value of a key."""
         if key not in self._rows:
@@ -161,29 +189,60 @@ class ItemTable:
         if self.is_stored:
             self._removed.add(start, end)
 
-    def read(self, start: str, end: str, reverse: bool = False, is_needed: bool = False) -> None:
-        """Load the next page of a range, at maximum size if all of it is needed (`is_needed`)."""
-        source = self.source
+    def read(
+        self, start: str, end: str, reverse: bool = False, expected: Expected = Expected.SOME
+    ) -> None:
+        """Load the next page of a range."""
         last = self._last_page
-        assert source is not None
-        # Touched items stay in memory, so trimming pays off only if fewer than half are touched.
-        if self.size > source.cache_bytes and 2 * len(self.touched) < len(self._rows):
-            self.trim()
+        self._trim_if_full()
         goes_on = end == last.start if reverse else start == last.end
-        if is_needed:
+        if expected is Expected.ALL:
             limit = MAX_PAGE_BYTES
         elif goes_on:
-            limit = 2 * last.limit_bytes
+            limit = min(max(2 * last.limit_bytes, FIRST_PAGE_BYTES), MAX_PAGE_BYTES)
+        elif expected is Expected.ONE:
+            limit = self._key_page_bytes
+            self._key_page_bytes = min(2 * limit, FIRST_PAGE_BYTES)
         else:
             limit = FIRST_PAGE_BYTES
-        limit = min(max(limit, FIRST_PAGE_BYTES), MAX_PAGE_BYTES)
-        page = source.read(PageRequest(self.number, start, end, reverse, limit))
+        page = self._load_page(PageRequest(self.number, start, end, reverse, limit))
+        self._known.add(page.start, page.end)
+        self._last_page = PageRequest(self.number, page.start, page.end, reverse, limit)
+
+    def _read_keys(self, keys: tuple[str, ...]) -> None:
+        """Find out which of these keys exist, and load them."""
+        if not (missing := self._unknown(keys)):
+            return
+        if self._trim_if_full():
+            missing = self._unknown(keys)
+        while missing:
+            page = self._load_page(KeysRequest.of(self.number, missing))
+            answered = bisect_left(missing, page.end)
+            for key in missing[:answered]:
+                if key not in self._rows:
+                    self._known.add(key, after(key))
+            del missing[:answered]
+
+    def _unknown(self, keys: Iterable[str]) -> list[str]:
+        return sorted({key for key in keys if key not in self._rows and key not in self._known})
+
+    def _load_page(self, request: PageRequest) -> ItemsPage:
+        assert self.source is not None
+        page = self.source.read(request)
         for key, item in zip(page.keys, page.items, strict=True):
             # The page predates this turn and must not undo the turn's changes.
             if key not in self._rows and key not in self._removed:
                 self._put(key, tuple(item))
-        self._known.add(page.start, page.end)
-        self._last_page = PageRequest(self.number, page.start, page.end, reverse, limit)
+        return page
+
+    def _trim_if_full(self) -> bool:
+        """Trim a table that has outgrown the cache, and return whether it was trimmed."""
+        assert self.source is not None
+        # Touched items stay in memory, so trimming pays off only if fewer than half are touched.
+        is_full = self.size > self.source.cache_bytes and 2 * len(self.touched) < len(self._rows)
+        if is_full:
+            self.trim()
+        return is_full
 
     def trim(self) -> None:
         """Drop all items that can be read again."""
@@ -233,6 +292,7 @@ class ItemTable:
         self.touched = {}
         self._removed = Ranges()
         self._freed_bytes = 0
+        self._key_page_bytes = KEY_PAGE_BYTES
         self.is_stored = True
         self.has_outdated = False
 

@@ -9,9 +9,9 @@ reads, the query runs again, and the actor starts no new turns until the query f
 """
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
+from paxos_ray.durable.collections.keys_request import KeysRequest
 from paxos_ray.durable.host.slots import Slot, Turn
 from paxos_ray.durable.host.store_client import StoreClient
 from paxos_ray.durable.host.turns.turn_results import Outcome
@@ -59,8 +59,21 @@ class ItemReads:
         The callback might never be called if the slot is forgotten, which cancels the turn.
         """
         actor = turn.actor
-        on_page = partial(self._on_page, turn, request, then)
-        load = partial(self._store.load_items, actor.slot, actor.key, request, on_page)
+        parts = request.split() if isinstance(request, KeysRequest) else [request]
+        pages: list[ItemsPage] = []  # the store answers in order
+
+        def on_page(page: ItemsPage | None) -> None:
+            if page is None:  # another host has claimed the slot
+                self._verify_ownership(actor.slot)
+                return
+            pages.append(page)
+            if len(pages) == len(parts):
+                self._on_pages(turn, request, pages, then)
+
+        def load() -> None:
+            for part in parts:  # these are sent in one read
+                self._store.load_items(actor.slot, actor.key, part, on_page)
+
         actor.after_commits(load)
 
     def add_copy(self, turn: Turn) -> None:
@@ -99,25 +112,24 @@ class ItemReads:
                 low, high = ranges.get(collection, _NOTHING)
                 ranges[collection] = min(low, start), max(high, end)
 
-    def _on_page(
-        self, turn: Turn, request: PageRequest, then: Answer, page: ItemsPage | None
+    def _on_pages(
+        self, turn: Turn, request: PageRequest, pages: list[ItemsPage], then: Answer
     ) -> None:
-        if page is None:  # another host has claimed the slot
-            self._verify_ownership(turn.actor.slot)
-        elif turn not in turn.actor.slot.running:  # it was cancelled during the read
+        actor = turn.actor
+        if turn not in actor.slot.running:  # it was cancelled during the read
             then(None)
-        elif turn.actor.is_copy and self._is_overtaken(turn, request.collection, page):
+        elif actor.is_copy and self._is_overtaken(turn, request.collection, pages):
             self._repeat(turn)
             then(None)
         else:
-            actor = turn.actor
             if not actor.is_copy:
-                read = "items", actor.key, request.collection, page.start, page.end
-                seen = checksum_of_items(page.items)
-                self._store.note_read(actor.slot, read, seen, page.size)
-            then(page)
+                for page in pages:
+                    read = "items", actor.key, request.collection, page.start, page.end
+                    seen = checksum_of_items(page.items)
+                    self._store.note_read(actor.slot, read, seen, page.size)
+            then(request.join(pages) if isinstance(request, KeysRequest) else pages[0])
 
-    def _is_overtaken(self, turn: Turn, collection: int, page: ItemsPage) -> bool:
+    def _is_overtaken(self, turn: Turn, collection: int, pages: list[ItemsPage]) -> bool:
         ranges = self.copies[turn.actor.key][turn]
         start, end = ranges.get(_ALL_COLLECTIONS) or ranges.get(collection, _NOTHING)
-        return start < page.end and page.start < end
+        return any(start < page.end and page.start < end for page in pages)

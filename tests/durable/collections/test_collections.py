@@ -11,6 +11,8 @@ import pytest
 
 import paxos_ray
 from paxos_ray import DurableDict, DurableList
+from paxos_ray.durable.collections import table
+from paxos_ray.durable.host import store_client
 from paxos_ray.durable.runtime.state import limits
 from paxos_ray.machines.actors.turns.items import ActorItems
 from tests.durable import drawn_collections, outside
@@ -165,6 +167,77 @@ def test_a_query_that_is_overtaken_sees_one_state(chat):
     change.result(SOON_S)
     outside.release("query")
     assert query.result(SOON_S) == (1, None, 1), "both the list and the dict have the new value"
+
+
+@pytest.fixture
+def rounds(monkeypatch):
+    """The number of pages in each read from a host that asks for items."""
+    seen = []
+    fetch = store_client.query_of
+
+    def counted(name, method, requests):
+        if count := sum(kind == "items" for kind, *_ in requests):
+            seen.append(count)
+        return fetch(name, method, requests)
+
+    monkeypatch.setattr(store_client, "query_of", counted)
+    return seen
+
+
+def test_many_items_are_fetched_in_one_round(island, chat, rounds, traffic):
+    chat.do("self.lines.extend([n] for n in range(900)); self.users.update(enumerate(self.lines))")
+    island.kill_hosts()
+    indexes = [*range(800, 0, -8), -1, 8]
+    assert chat.ask(f"self.lines.take({indexes})") == [[index % 900] for index in indexes]
+    keys = [7, "nobody", 3.0, None, 899, 900, 7]
+    found = chat.ask(f"self.users.get_many({keys})")
+    assert list(found.items()) == [(7, [7]), (3, [3]), (899, [899])]
+    assert (rounds, sum(traffic.read)) == ([101, 5], 104)
+    chat.do(f"self.lines.take({indexes})[1].append('a'); self.users.get_many({keys})[3].clear()")
+    assert len(rounds) == 2, "the host remembers the items, and which keys are missing"
+    island.kill_hosts()
+    assert chat.ask("self.lines[792], self.users[3]") == ([792, "a"], [])
+
+
+def test_take_returns_more_than_the_cache_holds(island, deploy, monkeypatch):
+    monkeypatch.setattr(table, "KEYS_PER_READ", 7)
+    chat = deploy(cache_bytes=4_000)["ann"]
+    chat.do("self.lines.extend(n if n % 4 else Line(str(n)) for n in range(50))")
+    texts = chat.ask("[getattr(each, 'text', each) for each in self.lines.take(range(50))]")
+    assert texts == [n if n % 4 else str(n) for n in range(50)]
+
+
+def test_take_and_get_many_reject_what_is_no_index_or_list_of_keys():
+    assert DurableList("ab").take(iter([])) == []
+    with pytest.raises(IndexError, match="index 2 is out of range"):
+        DurableList("ab").take([0, 2])
+    with pytest.raises(TypeError):
+        DurableList("ab").take([slice(1)])
+    with pytest.raises(paxos_ray.InvalidArgument, match=r"get_many\(\['ab'\]\)"):
+        DurableDict(a=1).get_many("ab")
+
+
+def test_a_query_that_is_overtaken_takes_items_of_one_state(island, chat):
+    chat.do("self.lines.extend([0] * 50)")
+    island.kill_hosts()
+    change = chat.do.remote("outside.hold('turn'); self.lines[0] = self.lines[40] = 1")
+    outside.wait("turn")
+    query = chat.peek.remote("result = self.lines[0], outside.hold('q'), self.lines.take([30, 40])")
+    outside.wait("q")
+    outside.release("turn")
+    change.result(SOON_S)
+    outside.release("q")
+    assert query.result(SOON_S) == (1, None, [0, 1])
+
+
+def test_a_random_key_reads_a_small_page_unless_its_turn_reads_many(island, chat, traffic):
+    chat.do("self.lines.extend(range(2_000)); self.users.update(enumerate(self.lines))")
+    island.kill_hosts()
+    for code in ("self.lines[100]", "self.users[100]", "self.users[300]"):
+        chat.ask(code)
+    assert max(traffic.read) < 10
+    chat.ask("[self.users[key] for key in range(500, 2_000, 300)]")
+    assert traffic.read[-1] > 50
 
 
 def test_they_leave_an_actor_as_plain_values(island, chat):

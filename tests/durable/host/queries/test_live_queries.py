@@ -558,6 +558,10 @@ class Shelf:
 
     @paxos_ray.query(live=True)
     def contents(self):
+        if type(self.dict) is not dict:  # first, while nothing is cached
+            found = self.dict.get_many(range(0, 30, 2))
+            assert found == {key: item for key, item in self.dict.items() if key % 2 == 0}
+            assert self.list.take(range(0, len(self.list), 2)) == self.list[::2]
         items = {key: item.seed for key, item in self.dict.items()}
         return list(reversed(self.list)), list(self.list), len(self.dict), items
 
