@@ -254,6 +254,21 @@ def large_put(json: Json = None, trials: int = 5) -> None:
 
 
 @app.command()
+def large_state(json: Json = None, trials: int = 5, parts: str | None = None) -> None:
+    """Compare durable actors that hold much data with plain Ray actors, on a stored island.
+
+    `--parts` is a comma-separated list, such as `replay-buffer`. By default, runs all parts.
+    """
+    from benchmarks.large_state import PARTS, measure
+
+    chosen = parts.split(",") if parts else list(PARTS)
+    if not set(chosen) <= set(PARTS):
+        raise typer.BadParameter(f"the parts are {', '.join(PARTS)}")
+    console = Console(file=sys.stdout)  # keeps printing while Ray's output is hidden
+    _finish(measure(console, trials, chosen), console, json)
+
+
+@app.command()
 def backups(json: Json = None, mb: int = 300, trials: int = 5) -> None:
     """Compare backups of an embedded island with 0.15.0, for `--mb` MB of state.
 

@@ -185,6 +185,8 @@ TARGETS = {
             for part in ("bytes", "runs")
             for target in _OF_A_FILLED_ISLAND
         ),
+        Target("large_state.draw_over_plain", "draw 256 of 50,000 items ÷ plain", "×", 3, True),
+        Target("large_state.add_over_plain", "add 1,000 such items ÷ plain", "×", 7, True),
         Target("disk.cold_over_warm_call", "actor on disk ÷ in its host, p50", "×", 2.5, True),
         Target("disk.checkpoint_wait", "longest wait in checkpoints ÷ without", "×", 3, True),
         Target("disk.clear_wait", "the same in clear() of many items", "×", 3, True),
