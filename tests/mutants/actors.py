@@ -224,7 +224,7 @@ def overtaken_query_goes_on(patch: pytest.MonkeyPatch) -> None:
 @mutant(ITEMS, run=actors)
 def removed_item_loaded_again(patch: pytest.MonkeyPatch) -> None:
     """Loading a page restores an item that the current turn removed."""
-    plant(patch, ItemTable, "read", " and key not in self._removed", "")
+    plant(patch, ItemTable, "_load_page", " and key not in self._removed", "")
 
 
 @mutant(ITEMS, run=actors)
