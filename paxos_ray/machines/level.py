@@ -381,6 +381,8 @@ class Feature:
     """An actor's call can have large arguments, and its stored reply can be a large value."""
     PACKED_ITEMS: Final = 23
     """A turn's large item changes are stored in large values, and the log has only pointers."""
+    FIELD_TYPES: Final = 23
+    """A deployment records its fields' annotations, and hosts check old values after a change."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
 
