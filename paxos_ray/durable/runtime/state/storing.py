@@ -24,6 +24,9 @@ from paxos_ray.machines.errors import CannotSnapshot, QueryWrites, TooLarge, isl
 from paxos_ray.machines.standard.backlog import OVER_QUOTA
 
 CACHE_SHARE: Final = 4
+"""A live query's copy, and the pending migrations, may use `cache_bytes` divided by this number."""
+
+_ITEMS_SHARE: Final = 2
 """One actor's items may use at most `cache_bytes` divided by this number in the host's cache."""
 
 
@@ -83,7 +86,7 @@ class StateWriter:
 
     def new_collections(self) -> ActorCollections:
         """Create the collections for an actor that has not been loaded yet."""
-        return ActorCollections(self._codec, self._cache_bytes // CACHE_SHARE)
+        return ActorCollections(self._codec, self._cache_bytes // _ITEMS_SHARE)
 
     def before_query(self, instance: Instance) -> list[ItemChanges]:
         """Return the collection changes made before a query runs.
