@@ -91,16 +91,27 @@ class ExpectedPages:
             content = stored[_HEADER_BYTES:]
             if content and stored.startswith(_header(content)):
                 self._sums.frombytes(content)
-            # Each transaction changes the first page, so it identifies the commit.
-            first_pages = [checksum for page, checksum in frames if not page]
-            first_pages.append(self._checksum(os.pread(self._descriptor, PAGE_BYTES, 0)))
-            if not self._sums or self._sums[0] not in first_pages:
+            if not self._sums or not self._describe_own_commit(db, frames):
                 self.forget()
                 self.are_outdated = True
         has_stored_sums = bool(self._sums)
         self._add(db, frames)
         if has_stored_sums and frames:
             self.save()
+
+    def _describe_own_commit(self, db: apsw.Connection, frames: list[_Frame]) -> bool:
+        """Return whether the checksums are of a commit in the main file or among `frames`.
+
+        The first page only counts the commits, and an old copy that an earlier release continued
+        can reach the same count. The head and the numbers have random values.
+        """
+        identifying = rows_of(db, "SELECT pageno - 1 FROM dbstat WHERE name IN ('head', 'numbers')")
+        return all(
+            self.matches(page, os.pread(self._descriptor, PAGE_BYTES, page * PAGE_BYTES))
+            or (page, self._sums[page]) in frames
+            for (page,) in ((0,), *identifying)
+            if not page or self.is_known(page)
+        )
 
     def forget(self) -> None:
         """Expect nothing of the pages until they are next written."""

@@ -50,3 +50,16 @@ def test_unusable_checksums_hide_no_lost_write(voter):
     next(write for write in writes if write.replaced[0] == index_leaf).lose(folder)
     with pytest.raises(StorageError, match=r"its state file .* cannot be used"):
         voter.restart_from(folder)
+
+
+def test_a_lost_write_of_the_head_is_not_mistaken_for_a_rollback(voter):
+    voter.convert()
+    earlier = voter.state.state_file.path.read_bytes()
+    voter.add_keys(1)
+    voter.endpoints.save()
+    folder = voter.copy_files()
+    _, path = databases_in(folder)
+    for write in writes_between(path.name, earlier, path.read_bytes(), PAGE_BYTES)[1:]:
+        write.lose(folder)
+    with pytest.raises(StorageError, match=r"its state file .* cannot be used"):
+        voter.restart_from(folder)

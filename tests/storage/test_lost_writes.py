@@ -4,6 +4,7 @@ import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from itertools import filterfalse
 from random import Random
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from paxos_ray import StorageError
 from paxos_ray.core.position import Ballot
 from paxos_ray.storage import state_transaction
-from paxos_ray.storage.database import connect
+from paxos_ray.storage.database import connect, rows_of
 from paxos_ray.storage.file import CitizenFile
 from paxos_ray.storage.journal import DiskChange
 from paxos_ray.storage.page_source import PAGE_BYTES
@@ -62,6 +63,12 @@ class Checkpointed:
     def restart(self):
         self.file.close()
         self.file = SqliteStateFile(self.file.path, sync=False)
+
+    def identifies_commit(self, write):
+        """Losing such a write makes a restarting citizen check its label and the whole file."""
+        query = "SELECT pgoffset FROM dbstat WHERE name IN ('head', 'numbers')"
+        with self.file.connection() as db:
+            return not write.offset or (write.offset,) in rows_of(db, query)
 
     def refused_reads(self):
         """Read in every way. Each read must be right or raise."""
@@ -119,9 +126,12 @@ def test_each_lost_page_write_is_harmless_or_refused(checkpointed, afterward):
     refused = 0
     for number in range(len(checkpointed().writes)):
         state = checkpointed()
-        state.writes[number].lose(state.folder)
+        write = state.writes[number]
+        needs_full_check = afterward == "restart" and state.identifies_commit(write)
+        write.lose(state.folder)
         AFTERWARD[afterward](state)
-        refused += state.refused_reads()
+        assert state.file.expected.are_outdated == needs_full_check
+        refused += 0 if needs_full_check else state.refused_reads()
     assert refused
 
 
@@ -137,9 +147,8 @@ def test_without_a_lost_write_no_read_is_refused(checkpointed, afterward):
 
 def test_stale_pages_that_agree_with_each_other_are_refused(checkpointed):
     state = checkpointed()
-    for write in state.writes:
-        if write.offset:
-            write.lose(state.folder)
+    for write in [*filterfalse(state.identifies_commit, state.writes)]:
+        write.lose(state.folder)
     state.restart()
     with pytest.raises(StorageError, match="the disk has lost a write"):
         state.file.get([key_of(3)])
@@ -190,6 +199,29 @@ def test_the_checksums_are_ignored_after_an_earlier_release_has_written(checkpoi
     assert not state.refused_reads()
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_the_checksums_are_ignored_if_a_rollback_ends_after_as_many_commits(
+    checkpointed, is_killed
+):
+    """An old copy is put back, and an earlier release writes without updating the checksums."""
+    state = checkpointed()
+    old_copy = state.file.path.read_bytes()
+    state.write((3,), b"abandoned")
+    state.file.close()
+    leftover = state.file.expected.path.read_bytes()
+    state.file.path.write_bytes(old_copy)
+    drop_expected_pages(state.file.path)
+    state.restart()
+    state.write((3,), b"continued")
+    if is_killed:
+        state.write((297,), b"in the log")
+    state.file.close(is_orderly=not is_killed)
+    state.file.expected.path.write_bytes(leftover)
+    state.restart()
+    assert not state.refused_reads()
+    assert state.file.expected.are_outdated
+
+
 def test_a_file_of_an_earlier_release_is_protected_from_its_next_write(checkpointed):
     state = checkpointed()
     drop_expected_pages(state.file.path)
@@ -198,7 +230,8 @@ def test_a_file_of_an_earlier_release_is_protected_from_its_next_write(checkpoin
     before = state.file.path.read_bytes()
     state.write((5,), b"later")
     state.restart()
-    for write in writes_between("state", before, state.file.path.read_bytes(), PAGE_BYTES)[1:]:
+    writes = writes_between("state", before, state.file.path.read_bytes(), PAGE_BYTES)
+    for write in [*filterfalse(state.identifies_commit, writes)]:
         write.lose(state.folder)
     state.restart()
     assert state.refused_reads()
