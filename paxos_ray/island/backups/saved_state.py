@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import chain, islice, takewhile
 from pathlib import Path
@@ -46,6 +46,7 @@ from paxos_ray.storage.paths import PathName
 from paxos_ray.storage.state_copy import CopyProgress
 from paxos_ray.wire.codec import seal
 from paxos_ray.wire.errors import (
+    InvalidArgument,
     NotAdmitted,
     SecretNeeded,
     StorageError,
@@ -63,6 +64,7 @@ log = logging.getLogger("paxos_ray")
 _BATCH_BYTES = 8 << 20
 
 _MAX_RETENTION_READS = 3  # how many log files to try for an archive's retention period
+_EXPIRED_SLACK = timedelta(days=2)  # twice the time between states, by default
 
 
 class SavedState(NamedTuple):
@@ -89,8 +91,14 @@ class SavedState(NamedTuple):
         return replace(settings, encrypt_to=self.recipients, naming_key=new_naming_key())
 
     def with_same_retention(self, settings: Settings) -> Settings:
-        """Return settings with the source archive's latest retention period, if it is known."""
-        return replace(settings, keep_s=self.read_keep_s() or settings.keep_s)
+        """Return settings with the latest retention period of their archive, which is the source.
+
+        Raises `InvalidArgument` if none is recorded and it was evidently longer than the default.
+        """
+        if keep_s := self.read_keep_s():
+            return replace(settings, keep_s=keep_s)
+        _check_retention(str(settings.archive), timedelta(seconds=settings.keep_s))
+        return settings
 
 
 @contextmanager
@@ -218,6 +226,18 @@ def _logged_keep_s(point: RestorePoint, secret: str | bytes | None) -> float | N
                     _check_signature(origin, LOG, found)
                     return float(keep_s)
     return None
+
+
+def _check_retention(url: str, keep: timedelta) -> None:
+    """Raise `InvalidArgument` if the archive's writer retained more history than `keep` would."""
+    times = sorted(file.at for folder in folders(url) for file in files(folder))
+    # One expired state always remains, however old, along with the log up to the next state.
+    if any(times[0] + _EXPIRED_SLACK < at < times[-1] - keep for at in times):
+        raise InvalidArgument(
+            f"the archive {redact_url(url)} has {(times[-1] - times[0]).days} days of history, and "
+            f"an earlier release did not record its retention period. The default of {keep.days} "
+            "days would delete that history: pass keep (--keep)"
+        )
 
 
 def _later_logs(point: RestorePoint) -> Iterator[tuple[ArchiveFolder, ArchiveFile]]:
