@@ -76,7 +76,7 @@ def test_a_restore_does_not_shorten_an_unrecorded_period(sell, sell_in_0_18, arc
     backdate(second, 30)
 
     history = sorted(archive.rglob("*"))
-    with pytest.raises(paxos_ray.InvalidArgument, match="60 days.*pass keep"):
+    with pytest.raises(paxos_ray.InvalidArgument, match=r"60 days.*pass keep"):
         sell("d")
     assert sorted(archive.rglob("*")) == history
     assert sell("d", keep=timedelta(days=90)) == (4, 90)
