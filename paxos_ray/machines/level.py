@@ -383,6 +383,8 @@ class Feature:
     """A turn's large item changes are stored in large values, and the log has only pointers."""
     FIELD_TYPES: Final = 23
     """A deployment records its fields' annotations, and hosts check old values after a change."""
+    EQUAL_HANDLES: Final = 23
+    """In a replicated method, handles of methods, objects and groups compare by their target."""
     LEASE_DOWNTIME: Final = 23
     """Downtime counts toward a kept lease whose holder does not renew it afterward."""
 

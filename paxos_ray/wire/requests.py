@@ -353,6 +353,15 @@ class SuperviseHosts(Request[None], entry=COORDINATOR_ENTRY):
     """Asks the coordinator to read the durable actor stores now, since a group may need hosts."""
 
 
+class CountPlaces(Request[int], entry=COORDINATOR_ENTRY, is_forwarded=True):
+    """Asks how many hosts with these Ray options fit on the cluster, or into its free resources."""
+
+    resources: dict[str, float]
+    accelerator_type: str | None
+    label_selector: dict[str, str]
+    only_free: bool
+
+
 class Briefing(TypedDict):
     """What the deputy must know in advance to act for the coordinator.
 
