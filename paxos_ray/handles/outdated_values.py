@@ -5,8 +5,10 @@ as equal to a new one but is stored differently. The result of a comparison does
 the client reads the stored values: a set's members, page by page, or a map's compared keys.
 """
 
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
+from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
 
 from paxos_ray.client.client import Client
@@ -28,6 +30,8 @@ _PAGE_MEMBERS: Final = 1_000
 _PAGE_BYTES: Final = 256 << 10
 _PAGE_INTERVAL_S: Final = 1.0
 _INTERVAL_S: Final = 60.0  # after the last page
+_UNCHECKED: Final = {"set": (NoneType, str), "map": (NoneType, str, int, bool)}
+"""The types of compared values that are not worth a read. A map needs one for each comparison."""
 
 _REFUSAL: Final = (
     "the {kind} {name!r} contains a value that another version of {of} stored, such as one with "
@@ -67,16 +71,35 @@ def check_comparable(kind: str, spec: MethodSpec) -> None:
         raise TypeError(f"{kind}.{spec.name} compares values, so add its kind to {__name__}")
 
 
-class _Sample:
-    """What this process knows about one set and value type."""
+class _Scan:
+    """How far this process has checked one set for one value type.
 
-    pause: Deadline | None = None  # until the next check, or None unless the last one passed
-    cursor = 0  # of the next page. It stays at the last page, which new members follow
+    Members are read oldest first. Once one has the same shape as a compared value and is not
+    outdated, this version of the type stored it, so no outdated copy of the value can follow.
+    """
+
+    def __init__(self) -> None:
+        self.cursor = 0  # of the next page. It stays at the last page, which new members follow
+        self.shapes: set[int] | None = set()  # those seen so far, or None after the last page
+        self.pause = Deadline(0)  # until the next check in the background
+
+    def covers(self, values: list[Any]) -> bool:
+        """Return whether the members read so far rule out outdated copies of these values."""
+        return (shapes := self.shapes) is None or shapes.issuperset(map(_shape_of, values))
 
 
 @lru_cache(maxsize=4096)
-def _sample_of(_island: IslandId, _name: str, _type: object) -> _Sample:
-    return _Sample()
+def _scan_of(_island: IslandId, _name: str, _type: object) -> _Scan:
+    return _Scan()
+
+
+def _shape_of(value: Any) -> int:
+    """Return a hash of a plain value's types and dict keys."""
+    if isinstance(value, dict):
+        return hash(frozenset((key, _shape_of(part)) for key, part in value.items()))
+    if isinstance(value, list | tuple | set | frozenset):
+        return hash((type(value), frozenset(map(_shape_of, value))))
+    return hash(type(value))
 
 
 class Comparison:
@@ -91,47 +114,70 @@ class Comparison:
         """Whether only False can be wrong and has no effect, so that `check_after` is enough."""
         spec = declaration_of(method).spec
         assert spec is not None and spec.compared_values is not None
-        self._compared: dict[Any, list[Any]] = {}
+        self._compared: dict[Any, list[Any]] = {}  # a set's values have the key None
         for key, value in spec.compared_values(spec.named(arguments)):
-            if isinstance(value, dict | list | tuple | set | frozenset):  # a scalar has no fields
+            if type(value) not in _UNCHECKED[self._kind]:
                 self._compared.setdefault(key, []).append(value)
-        version = value_type.of if isinstance(value_type.of, type) else value_type.name
-        self._sample = _sample_of(client.island_id, self._name, version)
+        try:
+            self._scan = _scan_of(client.island_id, self._name, value_type.of)
+        except TypeError:  # `Annotated` may contain something that cannot be hashed
+            self._scan = _scan_of(client.island_id, self._name, value_type.name)
 
-    def queries(self) -> list[Operation]:
-        """Return the queries for `check`. A set that has passed is rechecked in the background."""
-        if self._kind == "map" or not self._compared:
-            return [(self._name, "map.entry", (key,)) for key in self._compared]
-        query = self._name, "set.page", (_PAGE_MEMBERS, self._sample.cursor, _PAGE_BYTES)
-        if (pause := self._sample.pause) is None:
-            return [query]
-        if pause.expired:
-            self._sample.pause = Deadline(_INTERVAL_S)
-            read = self._client.read_unthrottled(query)
+    def rounds(self) -> Iterator[list[Operation]]:
+        """Yield the queries to `check` before asking for the next ones.
+
+        The rest of a set is checked in the background, in case two versions of a type share it.
+        """
+        if not self._compared:
+            return
+        if self._kind == "map":
+            yield [(self._name, "map.entry", (key,)) for key in self._compared]
+        elif not self._scan.covers(self._compared[None]):
+            while not self._scan.covers(self._compared[None]):
+                yield [self._next_page()]
+        elif self._scan.pause.expired:
+            self._scan.pause = Deadline(_INTERVAL_S)
+            read = self._client.read_unthrottled(query := self._next_page())
             after(read, partial(self._recheck, query, read))
-        return []
+
+    def _next_page(self) -> Operation:
+        return self._name, "set.page", (_PAGE_MEMBERS, self._scan.cursor, _PAGE_BYTES)
 
     def check(self, query: Operation, read: Response[Any]) -> None:
         """Raise `UnreadableValue` if a finished query found an outdated value, or its own error."""
         if (result := read.result()) is None:
             return
-        is_set = self._kind == "set"
-        _, _, (key, *_) = query
-        for stored in result[0] if is_set else result[:1]:
-            try:
-                current = self._type.encode(self._type.decode(stored), "the value")
-            except PaxosError:  # it equals no valid value
-                continue
-            matters = is_set or any(same(current, value) for value in self._compared[key])
-            if matters and not same(current, stored):
-                self._sample.pause = None
-                text = _REFUSAL + _REWRITES[self._kind]
-                names = {"kind": self._kind, "name": self._name, "of": self._type.name}
-                raise UnreadableValue(text.format(**names), stored)
-        if is_set:
-            members, cursor = result
-            self._sample.cursor = cursor or (self._sample.cursor if members else 0)
-            self._sample.pause = Deadline(_PAGE_INTERVAL_S if cursor else _INTERVAL_S)
+        _, _, arguments = query
+        if self._kind == "map":
+            stored, compared = result[0], self._compared[arguments[0]]
+            if not same(current := self._current(stored), stored):
+                is_random = not same(current, self._current(stored))  # a `default_factory`
+                if is_random or any(same(current, value) for value in compared):
+                    raise self._refusal(stored)
+            return
+        scan, (members, cursor) = self._scan, result
+        for stored in members:
+            if not same(self._current(stored), stored):
+                scan.shapes = set()
+                raise self._refusal(stored)
+        scan.cursor = cursor or (arguments[1] if members else 0)
+        scan.pause = Deadline(_PAGE_INTERVAL_S if cursor else _INTERVAL_S)
+        if cursor is None:
+            scan.shapes = None
+        elif (shapes := scan.shapes) is not None:
+            shapes.update(map(_shape_of, members))
+
+    def _current(self, stored: Any) -> Any:
+        """Return how the value would be stored now, or itself if it equals no valid value."""
+        try:
+            return self._type.encode(self._type.decode(stored), "the value")
+        except PaxosError:
+            return stored
+
+    def _refusal(self, stored: Any) -> UnreadableValue:
+        text = _REFUSAL + _REWRITES[self._kind]
+        of = self._type.name.replace("__main__.", "")
+        return UnreadableValue(text.format(kind=self._kind, name=self._name, of=of), stored)
 
     def _recheck(self, query: Operation, read: Response[Any]) -> None:
         with suppress(PaxosError):  # a later call checks the same page
@@ -139,16 +185,19 @@ class Comparison:
 
     def check_after(self, call: Response[Any], consistency: Consistency) -> Response[Any]:
         """Return a response like `call` that, if the result is False, also waits for `check`."""
-
-        def examine() -> None:
-            if call.error is None and not call.result() and (queries := self.queries()):
-                read = self._client.read_unthrottled(queries[0], consistency)
-                check = partial(self.check, queries[0], read)
-                return after(read, partial(relay.finish, check), relay)
-            return relay.finish()
-
         if not self._compared:
             return call
-        relay = CheckedResponse(call)
-        after(call, examine, relay)
+        relay, rounds = CheckedResponse(call), self.rounds()
+
+        def proceed(check: Callable[[], object] = lambda: None) -> None:
+            try:
+                check()
+            except Exception as error:  # noqa: BLE001 - the caller raises it
+                return relay.finish(error)
+            if call.error is not None or call.result() or not (queries := next(rounds, None)):
+                return relay.finish(call.error)
+            read = self._client.read_unthrottled(queries[0], consistency)
+            return after(read, partial(proceed, partial(self.check, queries[0], read)), relay)
+
+        after(call, proceed, relay)
         return relay

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from copy import copy
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -348,7 +349,7 @@ class _TypedCall[**P, R](StandardCall[P, R]):
 
     async def _send_async(self, operation: Operation) -> Response[R]:
         if (comparison := self._comparison) is not None and not comparison.is_checked_after:
-            for query in comparison.queries():
+            for query in chain.from_iterable(comparison.rounds()):
                 read = await self._client.read_async(query, self.patience_s)
                 with _awaiting_check(read):
                     await asyncio.wait_for(read, self.patience_s or None)
@@ -365,16 +366,17 @@ class _TypedCall[**P, R](StandardCall[P, R]):
 
     def _check_before(self, patience_s: float | None) -> None:
         """Raise `UnreadableValue` if the call would compare with an outdated value."""
-        if self._comparison is None or not (queries := self._comparison.queries()):
+        if self._comparison is None:
             return
         if in_event_loop() and asyncio.get_running_loop() is shared_loop():
             return  # a response's callback would wait for its own thread
         limit_s = patience_s or (None if waits_through_outage() else _CHECK_TIMEOUT_S)
-        reads = [self._client.read(query, patience_s) for query in queries]
-        for query, read in zip(queries, reads, strict=True):
-            with _awaiting_check(read):
-                read.result_within(limit_s)
-            self._comparison.check(query, read)
+        for queries in self._comparison.rounds():
+            reads = [self._client.read(query, patience_s) for query in queries]
+            for query, read in zip(queries, reads, strict=True):
+                with _awaiting_check(read):
+                    read.result_within(limit_s)
+                self._comparison.check(query, read)
 
     def _decoded(self, response: Response[Any]) -> Response[R]:
         if self._comparison is not None and self._comparison.is_checked_after:

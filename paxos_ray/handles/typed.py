@@ -115,13 +115,8 @@ class CheckedResponse(Response[Any]):
         super().__init__(call.weight)
         self._call = call
 
-    def finish(self, check: Callable[[], object] = lambda: None) -> None:
-        """Complete like the finished call, unless `check` raises."""
-        error = self._call.error
-        try:
-            check()
-        except Exception as refusal:  # noqa: BLE001 - the caller raises it
-            error = refusal
+    def finish(self, error: Exception | None) -> None:
+        """Complete with `error`, or else with the result of the finished call."""
         self.note_refusal(self._call.is_refused)
         if error is None:
             self.set_result(self._call.result())

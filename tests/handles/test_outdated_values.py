@@ -2,10 +2,12 @@
 
 import asyncio
 from contextlib import suppress
+from datetime import date
 from itertools import count
+from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, create_model
 
 from paxos_ray import NoQuorum, Overloaded, TimedOut, UnreadableValue
 from paxos_ray.client.client import Client
@@ -265,3 +267,57 @@ def test_a_failed_check_gives_no_result(paxos_island, monkeypatch, name, method,
     with pytest.raises(Overloaded):
         call(getattr(paxos_island.set(name, of=Tag), method), A)
     assert paxos_island.set(name).size() == 1
+
+
+def post_type(tag):
+    return create_model("Post", number=int, tag=(tag | None, None))
+
+
+@pytest.mark.parametrize("method", ["add", "contains"])
+def test_a_set_is_read_until_it_shows_how_such_a_value_is_stored(
+    paxos_island, monkeypatch, name, method, call, reads
+):
+    monkeypatch.setattr(outdated_values, "_PAGE_MEMBERS", 10)
+    monkeypatch.setattr(outdated_values, "_PAGE_INTERVAL_S", 600)
+    old_type, new_type = post_type(OldTag), post_type(Tag)
+    members = [
+        *(old_type(number=number) for number in range(35)),
+        old_type(number=0, tag=OldTag(name="a")),
+    ]
+    paxos_island.set(name, of=old_type).add_many(members)
+    posts = paxos_island.set(name, of=new_type)
+    reads.clear()
+    assert posts.add(new_type(number=99)) and not posts.add(new_type(number=34))
+    assert reads == ["set.page"]
+    with pytest.raises(UnreadableValue):
+        call(getattr(posts, method), new_type(number=0, tag=A))
+
+
+def test_a_new_field_with_a_random_default_is_noticed(paxos_island, name):
+    unique = create_model("Unique", __base__=OldTag, id=(UUID, Field(default_factory=uuid4)))
+    paxos_island.map(name, of=OldTag).put("k", OldTag(name="a"))
+    tags = paxos_island.map(name, of=unique)
+    with pytest.raises(UnreadableValue):
+        tags.compare_and_set("k", tags.get("k"), unique(name="b"))
+
+
+@pytest.mark.parametrize(("old", "new"), [("2026-01-01", date(2026, 1, 1)), (1, 1.0)])
+def test_a_changed_scalar_type_is_noticed(paxos_island, name, old, new):
+    paxos_island.set(name, of=type(old)).add(old)
+    with pytest.raises(UnreadableValue):
+        paxos_island.set(name, of=type(new)).add(new)
+    paxos_island.map(f"{name} 2", of=type(old)).put("k", old)
+    with pytest.raises(UnreadableValue):
+        paxos_island.map(f"{name} 2", of=type(new)).compare_and_set("k", new, new)
+
+
+def test_a_redefined_class_in_a_union_is_refused_with_advice_that_works(paxos_island, name):
+    old_type, new_type = (
+        create_model("Tag", __base__=base, __module__="__main__") for base in (OldTag, Tag)
+    )
+    assert paxos_island.set(name, of=old_type | None).add(old_type(name="a"))
+    tags = paxos_island.set(name, of=new_type | None)
+    with pytest.raises(UnreadableValue) as refusal:
+        tags.add(new_type(name="a"))
+    rewrite(paxos_island, refusal)
+    assert not tags.add(new_type(name="a"))
