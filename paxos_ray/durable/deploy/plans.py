@@ -40,11 +40,9 @@ from paxos_ray.durable.deploy.code_choice import CodeChoice, Described, checked_
 from paxos_ray.durable.deploy.env_files import Variables
 from paxos_ray.durable.deploy.settings import checked_settings
 from paxos_ray.durable.deploy.stored_secrets import (
-    are_stored,
     refuse_credentials,
     refuse_secret_arguments,
-    secret_error,
-    secrets_in,
+    refuse_secret_migrations,
 )
 from paxos_ray.durable.limits import GivenLimits
 from paxos_ray.durable.source.options import Source
@@ -277,30 +275,21 @@ def successor(
             refuse_secret_arguments(wanted.args, wanted.kwargs, stored)
             if source_of(code) is None:
                 refuse_early_variables(wanted.cls, wanted.variable_values)
-            refuse_credentials(code, wanted.variable_values, None if is_comparable else current)
+            earlier = None if is_comparable else current
+            refuse_credentials(wanted.cls, code, wanted.variable_values, earlier)
         new = deployment.successor(
             current, wanted.cls, code, settings, wanted.migrations, failed_migrations
         )
         if new is not None and source_of(code) is None:
-            _refuse_secret_migrations(current, new, wanted.migrations)
+            functions = wanted.migrations.functions.values()
+            pickles = _packed_migrations(new), _packed_migrations(current or {})
+            refuse_secret_migrations(functions, wanted.variable_values, *pickles)
     return new
 
 
-def _refuse_secret_migrations(
-    current: Deployment | None, new: Deployment, given: GivenMigrations
-) -> None:
-    """Raise `InvalidClass` if a migration would add a secret to those in the stored ones."""
-    stored = b"".join(_packed_migrations(current or {}))
-    added = b"".join(_packed_migrations(new))
-    for function in given.functions.values():
-        for secret in secrets_in(function):
-            if are_stored([secret], added) and not are_stored([secret], stored):
-                raise secret_error([function])
-
-
-def _packed_migrations(fields: Mapping[str, Any]) -> list[bytes]:
+def _packed_migrations(fields: Mapping[str, Any]) -> bytes:
     withdrawn = [Withdrawn(*each).migration for each in fields.get("withdrawn migrations", ())]
-    return [Migration(*each).packed for each in (*fields.get("migrations", ()), *withdrawn)]
+    return b"".join(Migration(*each).packed for each in (*fields.get("migrations", ()), *withdrawn))
 
 
 def _refuse_stored_variables(variables: Variables, files: SourceFiles) -> None:

@@ -1,14 +1,15 @@
 """Finds the secrets that a deployment's pickles would store in plain text."""
 
+import inspect
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from paxos_ray.durable.code.class_survey import NamedValue
+from paxos_ray.durable.code.class_survey import NamedValue, survey_of
 from paxos_ray.durable.code.local_values import reduce_deployed
 from paxos_ray.durable.data.deployment_fields import Code
 from paxos_ray.machines.classes.constant_finder import cells, defaults_of
@@ -22,23 +23,27 @@ from paxos_ray.machines.pickling.user_modules import is_user_module
 _CODE: Final = (type, FunctionType, ModuleType)
 _STORED: Final = "has a secret, which the island's files and backups would contain in plain text"
 _CREDENTIAL: Final = re.compile(
-    r"\w*(key|token|secret|password|passphrase)=.{12}|\w*=.*://[^\s/]*:[^\s/]+@", re.IGNORECASE
+    r"\w*(key|token|secret|password|passwd|passphrase|_pass|_pwd)s?(_base|_?\d+)?=.{12}"
+    r"|\w*=.*://[^\s/]*:[^\s/]+@",
+    re.IGNORECASE,
 )
 """Matches an assignment of a credential. A shorter one could appear in a pickle by chance."""
+_FROM_ENV_FILE: Final = "the value of the env file's variable {}, which the island would store"
 
 
-def refuse_credentials(code: Code, variables: Mapping[str, str], earlier: Code | None) -> None:
+def refuse_credentials(
+    cls: type, code: Code, variables: Mapping[str, str], earlier: Code | None
+) -> None:
     """Raise if the code or its arguments contain a credential from an env file.
 
     One that the `earlier` code already contains is allowed.
     """
-    for name, text in variables.items():
-        value = text.encode(errors="surrogatepass")
-        if not _CREDENTIAL.match(f"{name}={text}") or not _contains(code, value):
+    stored = [] if earlier is None else _pickles_of(earlier)
+    for name, value in _new_credentials(variables, _pickles_of(code), stored):
+        survey = survey_of(cls)
+        if _is_written_in([*survey.classes, *survey.functions], variables[name]):
             continue
-        if earlier is not None and _contains(earlier, value):
-            continue
-        problem = f"the value of the env file's variable {name}, which the island would store"
+        problem = _FROM_ENV_FILE.format(name)
         if value in code["arguments"]:
             raise InvalidArguments(f"the arguments contain {problem}. Read it in a method")
         raise InvalidClass(
@@ -47,9 +52,48 @@ def refuse_credentials(code: Code, variables: Mapping[str, str], earlier: Code |
         )
 
 
-def _contains(code: Code, value: bytes) -> bool:
+def refuse_secret_migrations(
+    functions: Collection[Any], variables: Mapping[str, str], added: bytes, stored: bytes
+) -> None:
+    """Raise `InvalidClass` if the `added` pickles of migrations have a secret that is new."""
+    for function in functions:
+        for secret in secrets_in(function):
+            if are_stored([secret], added) and not are_stored([secret], stored):
+                raise secret_error([function])
+    for name, _ in _new_credentials(variables, [added], [stored]):
+        if not _is_written_in(functions, variables[name]):
+            raise InvalidClass(
+                f"a global or default of a migration contains {_FROM_ENV_FILE.format(name)}. Read "
+                "it in the migration, or deploy with source=True"
+            )
+
+
+def _new_credentials(
+    variables: Mapping[str, str], pickles: list[bytes], stored: list[bytes]
+) -> Iterator[tuple[str, bytes]]:
+    """Yield the name and value of each credential that is in `pickles` and not in `stored`."""
+    for name, text in variables.items():
+        value = text.encode(errors="surrogatepass")
+        if _CREDENTIAL.match(f"{name}={text}") and any(value in each for each in pickles):
+            if not any(value in each for each in stored):
+                yield name, value
+
+
+def _pickles_of(code: Code) -> list[bytes]:
     others = (each for _, _, each in code["companions"] + code["related"])
-    return any(value in each for each in (code["arguments"], code["code"], *others))
+    return [code["arguments"], code["code"], *others]
+
+
+def _is_written_in(owners: Iterable[Any], text: str) -> bool:
+    """Return whether the modules of these classes or functions spell out `text`.
+
+    It is then an ordinary name or a default, which a deployment from source would store too.
+    """
+    for module in {getattr(owner, "__module__", "") for owner in owners}:
+        with suppress(KeyError, OSError, TypeError):  # no source
+            if text in inspect.getsource(sys.modules[module]):
+                return True
+    return False
 
 
 def refuse_secret_arguments(
