@@ -9,6 +9,7 @@ import inspect
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from itertools import chain
 from types import FunctionType, ModuleType
 
 from paxos_ray.durable.code.class_survey import Survey, survey_of
@@ -18,12 +19,15 @@ from paxos_ray.machines.pickling.user_modules import is_user_module
 
 
 def refuse_early_variables(cls: type, variables: Collection[str]) -> None:
-    """Raise `InvalidClass` if a global in the class's pickle was set from one of `variables`."""
+    """Raise `InvalidClass` if the class's pickle has a value that was read from `variables`."""
     if not variables:
         return
     survey = survey_of(cls)
+    owners = {(each.__module__, each.__qualname__) for each in (*survey.classes, *survey.functions)}
     for module, name, variable in _early_reads(variables):
-        if any(_refers_to(function, sys.modules[module], name) for function in survey.functions):
+        if (module, name.rpartition(".")[0]) in owners or any(
+            _refers_to(function, sys.modules[module], name) for function in survey.functions
+        ):
             raise InvalidClass(
                 f"`{module}.{name}` reads the env file's variable {variable} at import time, so "
                 "the island would store this program's value with the code. Read the variable in "
@@ -38,7 +42,7 @@ def early_variable_warnings(survey: Survey, variables: Collection[str]) -> Itera
     all_code = (code for function in survey.functions for code in nested_code(function.__code__))
     used = {name for code in all_code for name in code.co_names}
     for module, name, variable in _early_reads(variables):
-        if name in used:
+        if name.rpartition(".")[2] in used:
             yield (
                 f"`{module}.{name}` reads the variable {variable} at import time, so it has this "
                 "program's value instead of the one in the hosts' runtime_env, and is stored with "
@@ -68,20 +72,46 @@ def _early_reads(variables: Collection[str]) -> list[tuple[str, str, object]]:
     return found
 
 
-def _variables_read(node: ast.AST) -> Iterator[tuple[str, object]]:
-    """Yield (target, constant) for assignments outside functions that read the environment."""
+def _variables_read(node: ast.AST, scope: str = "") -> Iterator[tuple[str, object]]:
+    """Yield (target, constant) for the assignments and defaults that read the environment.
+
+    A target is a global, or an attribute or parameter after the qualified name of its owner.
+    """
     if isinstance(node, ast.Assign | ast.AnnAssign):
-        parts = list(ast.walk(node))
-        if not any(map(_names_environment, parts)):
-            return
-        constants = [part.value for part in parts if isinstance(part, ast.Constant)]
-        for target in parts:
+        constants = _constants_of_read(node)
+        for target in _evaluated(node):
             if isinstance(target, ast.Name) and isinstance(target.ctx, ast.Store):
-                for constant in constants:
-                    yield target.id, constant
-    elif not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                yield from ((scope + target.id, constant) for constant in constants)
+    elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        given = node.args
+        defaults = chain(
+            zip(reversed(given.posonlyargs + given.args), reversed(given.defaults), strict=False),
+            zip(given.kwonlyargs, given.kw_defaults, strict=True),
+        )
+        for parameter, default in defaults:
+            for constant in _constants_of_read(default) if default else ():
+                yield f"{scope}{node.name}.{parameter.arg}", constant
+    else:
+        inner = f"{scope}{node.name}." if isinstance(node, ast.ClassDef) else scope
         for child in ast.iter_child_nodes(node):
-            yield from _variables_read(child)
+            yield from _variables_read(child, inner)
+
+
+def _constants_of_read(node: ast.AST) -> list[object]:
+    """Return the node's constants if evaluating it reads the environment."""
+    parts = list(_evaluated(node))
+    if not any(map(_names_environment, parts)):
+        return []
+    return [part.value for part in parts if isinstance(part, ast.Constant)]
+
+
+def _evaluated(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield a node and its descendants, except for lambda bodies and partials, which run later."""
+    yield node
+    if isinstance(node, ast.Call) and ast.unparse(node.func) in ("partial", "functools.partial"):
+        return
+    for child in (node.args,) if isinstance(node, ast.Lambda) else ast.iter_child_nodes(node):
+        yield from _evaluated(child)
 
 
 def _names_environment(node: ast.AST) -> bool:
