@@ -42,10 +42,12 @@ class IgnoredFiles:
         self._is_ignored: dict[Path, bool] = {}
 
     def __contains__(self, path: Path) -> bool:
-        """Return whether a path is ignored or is inside an ignored directory."""
+        """Return whether a path is ignored, is in an ignored directory or links to such a file."""
         if path not in self._is_ignored:
             rules = self._rules_in(path.parent) if path != path.parent else []
             self._is_ignored[path] = bool(rules) and (path.parent in self or _matches(rules, path))
+            if os.path.islink(path) and os.path.isfile(path):
+                self._is_ignored[path] |= path.resolve() in self
         return self._is_ignored[path]
 
     def _rules_in(self, folder: Path) -> list[_Rules]:
@@ -54,9 +56,9 @@ class IgnoredFiles:
             is_installation = is_installed(folder) and not is_installed(folder.parent)
             is_top = folder == folder.parent or is_installation or os.path.exists(folder / ".git")
             rules = [] if is_top else self._rules_in(folder.parent)
-            for name in ".git/info/exclude", ".gitignore":
+            for file in _repository_of(folder) / "info/exclude", folder / ".gitignore":
                 with suppress(OSError):
-                    rules = [_Rules(folder, _compile((folder / name).read_bytes())), *rules]
+                    rules = [_Rules(folder, _compile(file.read_bytes())), *rules]
             self._rules[folder] = [] if self._ignores_class_file(rules, folder) else rules
         return self._rules[folder]
 
@@ -68,6 +70,15 @@ class IgnoredFiles:
         """
         own = self._own_file, *self._own_file.parents
         return any(_matches(rules, path) for path in own[:-1] if path.parent == folder)
+
+
+def _repository_of(folder: Path) -> Path:
+    """Return a directory's `.git`, or the one that a worktree's or submodule's file refers to."""
+    git = folder / ".git"
+    with suppress(OSError):
+        git = folder / os.fsdecode(git.read_bytes()).removeprefix("gitdir:").strip()
+        git /= os.fsdecode((git / "commondir").read_bytes()).strip()
+    return git
 
 
 def has_private_key(content: bytes) -> bool:

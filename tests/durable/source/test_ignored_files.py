@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from paxos_ray import InvalidClass, Source
+from paxos_ray.durable.source.ignored_files import IgnoredFiles
 from paxos_ray.durable.source.selection import select_files
 from paxos_ray.machines.pickling import user_modules
 from tests.durable.source.pinned import orders
@@ -58,6 +59,22 @@ def test_a_pattern_for_tracked_files_does_not_name_an_ignored_one(select):
 def test_the_rules_in_a_repositorys_exclude_file_count(select):
     files = {".git/info/exclude": "token.json", "shop/token.json": "{}"}
     assert select(files) == (set(), ["shop/token.json"])
+
+
+def test_a_worktree_has_its_repositorys_exclude_file(select):
+    repository = {".main/info/exclude": "token.json", ".main/worktrees/a/commondir": "../..\n"}
+    files = repository | {".git": "gitdir: .main/worktrees/a\n", "shop/token.json": "{}"}
+    assert select(files) == (set(), ["shop/token.json"])
+
+
+def test_a_link_to_an_ignored_file_is_ignored(tmp_path):
+    (tmp_path / ".gitignore").write_text("token.json")
+    for name in "token.json", "prices.json":
+        (tmp_path / name).touch()
+        (tmp_path / f"link to {name}").symlink_to(name)
+    ignored = IgnoredFiles(tmp_path / "shop.py")
+    assert tmp_path / "link to token.json" in ignored
+    assert tmp_path / "link to prices.json" not in ignored
 
 
 def test_generated_modules_are_deployed(select):
