@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from concurrent.futures import Future, wait
 from datetime import date
 from functools import partial
@@ -806,12 +807,13 @@ class Actors[T](Messages):
         deadline: Deadline,
         progress: bool | None,
         awaits_turns: bool = False,
+        untried: AbstractSet[str] = frozenset(),
     ) -> Summary:
         """Wait until the store's summary satisfies `is_done`, then return it (internal).
 
         With `awaits_turns`, the deadline is extended while hosts are waiting for turns. Raises
         `TimedOut` or `IslandHeld`, or `InvalidClass` if a host of `version` (default: the current
-        version) cannot start.
+        version) cannot start. A stored error counts only after one of the `untried` hosts has gone.
         """
         if version is None:
             note_use(self._client, self.name)
@@ -823,7 +825,8 @@ class Actors[T](Messages):
         with display(f"hosts of {self.name!r}", progress) as show:
             while True:
                 summary = self._ask(Store.summary)
-                self._check_start(summary, version)
+                if not untried or untried - {host.id for host in hosts_in(summary)}:
+                    self._check_start(summary, version)
                 if is_done(summary):
                     return summary
                 if next_reminder.expired:  # the coordinator may not know of the change yet
